@@ -2,6 +2,8 @@
 
 Uses the cluster in KUBECONFIG and exits with a nonzero status on failure.
 """
+import time
+
 from kubernetes import client, config
 from kubernetes.stream import portforward, stream
 
@@ -9,11 +11,13 @@ from kubernetes.stream import portforward, stream
 def main():
     config.load_kube_config()
     core = client.CoreV1Api()
+    _, context = config.list_kube_config_contexts()
+    namespace = context["context"]["namespace"]
 
     def execute(command, **options):
         settings = {"stdin": False, "stdout": True, "stderr": True, "tty": False, **options}
         return stream(
-            core.connect_get_namespaced_pod_exec, "toolbox", "default", command=command, **settings
+            core.connect_get_namespaced_pod_exec, "toolbox", namespace, command=command, **settings
         )
 
     assert execute(["echo", "hello", "you"]) == "hello you\n"
@@ -27,7 +31,7 @@ def main():
     assert session.returncode == 3, session.returncode
     session.close()
 
-    ports = portforward(core.connect_get_namespaced_pod_portforward, "web", "default", ports="8080,81")
+    ports = portforward(core.connect_get_namespaced_pod_portforward, "web", namespace, ports="8080,81")
     http = ports.socket(8080)
     http.setblocking(True)
     http.sendall(b"GET / HTTP/1.1\r\nHost: web\r\nConnection: close\r\n\r\n")
@@ -37,7 +41,7 @@ def main():
     assert response.startswith(b"HTTP/1.1 200"), response
     assert ports.error(8080) is None, ports.error(8080)
     while ports.connected and ports.error(81) is None:
-        pass
+        time.sleep(0.01)
     assert "refused" in ports.error(81), ports.error(81)
 
 

@@ -1,12 +1,10 @@
 //! The commands for ephemeral clusters: `snapshot` and `up --from`, `fault`, `clock` and `reset`.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
-use anyhow::ensure;
-use coracle_testkit::eventually;
 use serde_json::Value;
 
-use crate::harness::{Cluster, cold, ephemeral_cluster, failure, output, try_client_of};
+use crate::harness::{Cluster, failure, output};
 
 const MANIFEST: &str = "apiVersion: apiextensions.k8s.io/v1
 kind: CustomResourceDefinition
@@ -31,35 +29,25 @@ spec:
     spec: {containers: [{name: c, image: example.com/app:v1, imagePullPolicy: Never}]}
 ";
 
-/// Starts an ephemeral cluster with its data and code cache below `dir`. Also returns its data directory.
-fn up(dir: &Path, arguments: &[&str]) -> (Cluster, PathBuf) {
+/// Starts an ephemeral cluster with its code cache below `dir`.
+fn up(dir: &Path, flags: &[&str]) -> Cluster {
     std::fs::create_dir_all(dir).unwrap();
-    let cluster = Cluster::start(&|_| {
-        let mut command = cold(ephemeral_cluster(dir, arguments));
-        command.env("XDG_CACHE_HOME", dir);
-        command
-    });
-    let data = cluster.data_dir().to_owned();
-    (cluster, data)
+    Cluster::start().ephemeral_defaults().cold().env("XDG_CACHE_HOME", dir).flags(flags).launch().unwrap()
 }
 
-fn kubeconfig(data: &Path) -> String {
-    format!("--kubeconfig={}", data.join("kubeconfig").display())
+fn kubeconfig(cluster: &Cluster) -> String {
+    format!("--kubeconfig={}", cluster.kubeconfig().display())
 }
 
-async fn get(data: &Path, path: &str) -> anyhow::Result<Value> {
-    let client = try_client_of(data).await?;
-    Ok(client.request(http::Request::get(path).body(Vec::new())?).await?)
+async fn get(cluster: &Cluster, path: &str) -> anyhow::Result<Value> {
+    Ok(cluster.client().request(http::Request::get(path).body(Vec::new())?).await?)
 }
 
 /// Waits until the only pod is Running and returns its UID.
-async fn running_pod(data: &Path) -> Value {
-    let running = eventually("the pod to run", || async {
-        let pod = get(data, "/api/v1/namespaces/default/pods").await?["items"][0].clone();
-        ensure!(pod["status"]["phase"] == "Running", "{}", pod["status"]);
-        Ok(pod["metadata"]["uid"].clone())
-    });
-    running.await.unwrap()
+async fn running_pod(cluster: &Cluster) -> Value {
+    let is_running = |pods: &Value| pods["items"][0]["status"]["phase"] == "Running";
+    let pods = cluster.until_object("/api/v1/namespaces/default/pods", is_running).await.unwrap();
+    pods["items"][0]["metadata"]["uid"].clone()
 }
 
 fn compiled(home: &Path) -> usize {
@@ -74,59 +62,59 @@ async fn clusters_start_from_a_snapshot_with_its_objects_images_and_code() {
     let temp = tempfile::tempdir().unwrap();
     let at = |name: &str| temp.path().join(name).to_str().unwrap().to_owned();
     std::fs::write(at("app.yaml"), MANIFEST).unwrap();
-    let (first, data) = up(&temp.path().join("a"), &["-f", &at("app.yaml")]);
+    let cluster = up(&temp.path().join("a"), &["-f", &at("app.yaml")]);
     let module = concat!(env!("CARGO_MANIFEST_DIR"), "/../../../wasm-samples/prebuilt/hello.wasm");
-    output(&data, &["image", "load", module, "example.com/app:v1"]);
+    output(cluster.data_dir(), &["image", "load", module, "example.com/app:v1"]);
     // Skip the pull back-off: the pod was created before its image was loaded.
-    output(&data, &["cluster", "clock", "--advance", "240h", &kubeconfig(&data)]);
-    let pod = running_pod(&data).await;
-    output(&data, &["cluster", "snapshot", &at("snapshot"), &kubeconfig(&data)]);
+    output(cluster.data_dir(), &["cluster", "clock", "--advance", "240h", &kubeconfig(&cluster)]);
+    let pod = running_pod(&cluster).await;
+    output(cluster.data_dir(), &["cluster", "snapshot", &at("snapshot"), &kubeconfig(&cluster)]);
     assert!(
-        failure(&data, &["cluster", "snapshot", &at("snapshot"), &kubeconfig(&data)])
+        failure(cluster.data_dir(), &["cluster", "snapshot", &at("snapshot"), &kubeconfig(&cluster)])
             .contains("already exists")
     );
-    let time = output(&data, &["cluster", "clock", &kubeconfig(&data)]);
-    drop(first);
+    let time = output(cluster.data_dir(), &["cluster", "clock", &kubeconfig(&cluster)]);
+    drop(cluster);
 
     // Without a node nothing is compiled, so the code must come from the snapshot.
-    let (_second, data) = up(&temp.path().join("b"), &["--from", &at("snapshot"), "--agents", "0"]);
+    let cluster = up(&temp.path().join("b"), &["--from", &at("snapshot"), "--agents", "0"]);
     assert!(compiled(&temp.path().join("b")) > 0);
-    assert!(output(&data, &["cluster", "clock", &kubeconfig(&data)]) >= time);
-    output(&data, &["cluster", "reset", "default", &kubeconfig(&data)]);
-    assert!(get(&data, "/apis/example.com/v1/namespaces/default/things/one").await.is_err());
+    assert!(output(cluster.data_dir(), &["cluster", "clock", &kubeconfig(&cluster)]) >= time);
+    output(cluster.data_dir(), &["cluster", "reset", "default", &kubeconfig(&cluster)]);
+    assert!(get(&cluster, "/apis/example.com/v1/namespaces/default/things/one").await.is_err());
+    drop(cluster);
 
-    let (_third, data) = up(&temp.path().join("b"), &["--from", &at("snapshot")]);
-    get(&data, "/apis/example.com/v1/namespaces/default/things/one").await.unwrap();
+    let cluster = up(&temp.path().join("b"), &["--from", &at("snapshot")]);
+    get(&cluster, "/apis/example.com/v1/namespaces/default/things/one").await.unwrap();
     assert_eq!(
-        get(&data, "/api/v1/namespaces/default/secrets/word").await.unwrap()["data"]["it"],
+        get(&cluster, "/api/v1/namespaces/default/secrets/word").await.unwrap()["data"]["it"],
         "c2VzYW1l"
     );
-    assert_ne!(running_pod(&data).await, pod);
+    assert_ne!(running_pod(&cluster).await, pod);
     assert!(
-        failure(&data, &["up", "--ephemeral", "--port=0", "--from", &at("b")]).contains("invalid snapshot")
+        failure(cluster.data_dir(), &["up", "--ephemeral", "--port=0", "--from", &at("b")])
+            .contains("invalid snapshot")
     );
 }
 
 #[tokio::test]
 async fn cli_injects_and_clears_faults() {
-    let temp = tempfile::tempdir().unwrap();
-    let config = temp.path().join("nodes.yaml");
-    std::fs::write(&config, "nodes: [{labels: {pool: blue}}]").unwrap();
-    let (_cluster, data) =
-        up(temp.path(), &["--fake-nodes", "2", "--fake-nodes-config", config.to_str().unwrap()]);
-    let nodes = get(&data, "/api/v1/nodes").await.unwrap();
+    let builder = Cluster::start().ephemeral_defaults().omit("--agents");
+    let cluster = builder.fake_nodes(2, "nodes: [{labels: {pool: blue}}]").await.unwrap();
+    let nodes = get(&cluster, "/api/v1/nodes").await.unwrap();
     let pools: Vec<_> =
         nodes["items"].as_array().unwrap().iter().map(|node| &node["metadata"]["labels"]["pool"]).collect();
     assert_eq!(pools, ["blue", "blue"]);
 
-    let fault =
-        |arguments: &[&str]| output(&data, &[&["cluster", "fault", &kubeconfig(&data)], arguments].concat());
+    let fault = |arguments: &[&str]| {
+        output(cluster.data_dir(), &[&["cluster", "fault", &kubeconfig(&cluster)], arguments].concat())
+    };
     fault(&["node-down", "fake-2"]);
     fault(&["api", "--status", "503", "--verb", "list", "--resource", "nodes"]);
-    assert!(get(&data, "/api/v1/nodes").await.unwrap_err().to_string().contains("injected fault"));
-    get(&data, "/api/v1/nodes/fake-1").await.unwrap();
+    assert!(get(&cluster, "/api/v1/nodes").await.unwrap_err().to_string().contains("injected fault"));
+    get(&cluster, "/api/v1/nodes/fake-1").await.unwrap();
     assert!(fault(&["list"]).contains("fake-2"));
     fault(&["clear"]);
     assert!(!fault(&["list"]).contains("fake-2"));
-    get(&data, "/api/v1/nodes").await.unwrap();
+    get(&cluster, "/api/v1/nodes").await.unwrap();
 }

@@ -5,13 +5,13 @@ use std::io::{BufRead as _, BufReader, Write as _};
 use std::net::TcpListener;
 
 use anyhow::{Context as _, Result, ensure};
-use coracle_testkit::{Cluster, eventually};
+use coracle_testkit::eventually;
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim, Pod};
 use kube::Api;
 use rustix::pty::{OpenptFlags, grantpt, openpt, ptsname, unlockpt};
 use serde_json::{Value, json};
 
-use crate::harness::{WITH_WORKERS, failure, output, testkit_cluster};
+use crate::harness::{Cluster, failure, output};
 
 /// A pod that runs a script once.
 fn pod(name: &str, script: &str) -> Value {
@@ -19,15 +19,6 @@ fn pod(name: &str, script: &str) -> Value {
     let spec =
         json!({"restartPolicy": "Never", "terminationGracePeriodSeconds": 0, "containers": [container]});
     json!({"metadata": {"name": name}, "spec": spec})
-}
-
-async fn create(cluster: &Cluster, pod: Value) -> Result<()> {
-    let pods = Api::<Pod>::default_namespaced(cluster.client());
-    let pod = serde_json::from_value(pod)?;
-    eventually("the pod to be created", || async {
-        Ok(pods.create(&Default::default(), &pod).await.map(drop)?)
-    })
-    .await
 }
 
 /// Waits until a pod's status JSON contains `text`.
@@ -44,20 +35,20 @@ async fn wait_for_status(cluster: &Cluster, name: &str, text: &str) -> Result<()
 /// Runs a pod to completion and returns its log.
 async fn run(cluster: &Cluster, pod: Value) -> Result<String> {
     let name = pod["metadata"]["name"].as_str().context("no name")?.to_owned();
-    create(cluster, pod).await?;
+    cluster.create_pod(pod).await?;
     wait_for_status(cluster, &name, "\"phase\":\"Succeeded\"").await?;
     Ok(Api::<Pod>::default_namespaced(cluster.client()).logs(&name, &Default::default()).await?)
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn device_is_exclusive_to_requesting_pod() -> Result<()> {
     let line = File::from(openpt(OpenptFlags::RDWR | OpenptFlags::NOCTTY)?);
     grantpt(&line).and_then(|()| unlockpt(&line))?;
     let path = ptsname(&line, Vec::new())?.into_string()?;
     // A pty cannot be read from the server side unless its slave side is open.
     let _held = rustix::fs::open(&path, rustix::fs::OFlags::NOCTTY, rustix::fs::Mode::empty())?;
-    let cluster = testkit_cluster().arg(WITH_WORKERS).arg(format!("--device=serial={path}"));
-    let cluster = cluster.arg("--device=zeros=/dev/zero,readonly").await?;
+    let cluster = Cluster::start().flag(format!("--device=serial={path}"));
+    let cluster = cluster.flag("--device=zeros=/dev/zero,readonly").await?;
     let with = |mut pod: Value, device: &str| {
         pod["spec"]["containers"][0]["resources"] =
             json!({"limits": {format!("devices.coracle.dev/{device}"): "1"}});
@@ -65,7 +56,7 @@ async fn device_is_exclusive_to_requesting_pod() -> Result<()> {
     };
 
     let echo = "echo ready > /dev/serial; echo got $(head -n 1 /dev/serial) > /dev/serial; cat /dev/serial";
-    create(&cluster, with(pod("owner", echo), "serial")).await?;
+    cluster.create_pod(with(pod("owner", echo), "serial")).await?;
     wait_for_status(&cluster, "owner", "\"running\"").await?;
     let mut lines = BufReader::new(&line).lines();
     ensure!(lines.next().context("no line")??.trim() == "ready");
@@ -80,11 +71,11 @@ async fn device_is_exclusive_to_requesting_pod() -> Result<()> {
     let steps = ["write:/dev/serial=next\n", "cat:/dev/serial"];
     second["spec"]["containers"][0] =
         json!({"name": "c", "image": "coracle.local/samples/cli", "args": steps});
-    create(&cluster, with(second, "serial")).await?;
+    cluster.create_pod(with(second, "serial")).await?;
     wait_for_status(&cluster, "second", "Insufficient devices.coracle.dev/serial").await?;
     let mut intruder = with(pod("intruder", "true"), "serial");
     intruder["spec"]["nodeName"] = json!("node-1");
-    create(&cluster, intruder).await?;
+    cluster.create_pod(intruder).await?;
     wait_for_status(&cluster, "intruder", "UnexpectedAdmissionError").await?;
     let script = "head -c 3 /dev/zeros | wc -c; echo x > /dev/zeros || echo refused; test -e /dev/serial || echo absent";
     let messages = run(&cluster, with(pod("reader", script), "zeros")).await?;
@@ -107,7 +98,7 @@ async fn device_is_exclusive_to_requesting_pod() -> Result<()> {
     Ok(())
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn pods_reach_only_exposed_host_ports() -> Result<()> {
     let listed = TcpListener::bind("127.0.0.1:0")?;
     let other = TcpListener::bind("127.0.0.1:0")?;
@@ -116,7 +107,7 @@ async fn pods_reach_only_exposed_host_ports() -> Result<()> {
     std::thread::spawn(move || {
         listed.incoming().flatten().for_each(|mut client| drop(client.write_all(b"database\n")))
     });
-    let cluster = testkit_cluster().arg(WITH_WORKERS).arg(format!("--expose-host-ports={port}")).await?;
+    let cluster = Cluster::start().flag(format!("--expose-host-ports={port}")).await?;
     let script = format!(
         "nc host.coracle.internal {port}; nc host.coracle.internal {other_port} || echo refused
          nslookup host.coracle.internal."
@@ -137,12 +128,11 @@ async fn pods_reach_only_exposed_host_ports() -> Result<()> {
         .map(drop)
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn a_saved_volume_is_restored_on_another_node() -> Result<()> {
-    let cluster = testkit_cluster().arg(WITH_WORKERS).agents(2).await?;
+    let cluster = Cluster::start().agents(2).await?;
     let data = cluster.data_dir();
-    let dir = tempfile::tempdir()?;
-    let file = dir.path().join("data.tar.gz");
+    let file = cluster.path("data.tar.gz");
     let file = file.to_str().context("no text")?;
     for name in ["old", "new"] {
         let spec = json!({"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Mi"}}, "storageClassName": "local-path"});
@@ -176,12 +166,12 @@ async fn a_saved_volume_is_restored_on_another_node() -> Result<()> {
     ensure!(
         failure(data, &["backup", "volume", "create", "old", file, "--overwrite"]).contains("is missing")
     );
-    create(&cluster, with(pod("blocked", "sha256sum /v/l"), "old", "node-1")).await?;
+    cluster.create_pod(with(pod("blocked", "sha256sum /v/l"), "old", "node-1")).await?;
     wait_for_status(&cluster, "blocked", "VolumeMissing").await?;
     output(data, &["backup", "volume", "restore", "old", file]);
     wait_for_status(&cluster, "blocked", "\"phase\":\"Succeeded\"").await?;
 
-    create(&cluster, with(pod("user", "sleep 600"), "new", "node-2")).await?;
+    cluster.create_pod(with(pod("user", "sleep 600"), "new", "node-2")).await?;
     wait_for_status(&cluster, "user", "\"running\"").await?;
     ensure!(
         failure(data, &["backup", "volume", "restore", "new", file, "--overwrite"])

@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use coracle_routing::services::activation::Activation;
@@ -19,7 +20,7 @@ use tempfile::TempDir;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 
-use crate::harness::{self, WITH_WORKERS, client_of, ephemeral_cluster, output};
+use crate::harness::Cluster;
 
 const GUESTS: [(&str, &[u8]); 3] = [
     ("p2", include_bytes!("../../../../runtime/cri-server/tests/serving/serving-p2.wasm")),
@@ -30,22 +31,8 @@ const GUESTS: [(&str, &[u8]); 3] = [
 /// The file in which guests record the IDs of requests.
 const EXECUTIONS: &str = "ids";
 
-/// A running cluster and its administrator's client.
-struct Cluster {
-    up: harness::Cluster,
-    client: kube::Client,
-}
-
-impl Cluster {
-    /// Applies a manifest. Running kubectl would block the test's clients.
-    async fn apply(&self, manifest: &str) -> Result<()> {
-        self.up.write("manifest.yaml", manifest);
-        for document in coracle_client::manifest::read(&self.up.path("manifest.yaml"))? {
-            coracle_client::manifest::apply(&self.client, &document).await?;
-        }
-        Ok(())
-    }
-}
+/// The pause after a fast request, which leaves CPU time to the rollouts.
+const PAUSE: Duration = Duration::from_millis(50);
 
 /// A Deployment, Service and Ingress for a guest, whose name is also the host.
 fn application(name: &str, version: u32, workload: &Value, pod: &Value, executions: &Path) -> String {
@@ -78,22 +65,21 @@ fn application(name: &str, version: u32, workload: &Value, pod: &Value, executio
     objects.map(object).join("\n---\n")
 }
 
-/// Starts two nodes with all guests. Returns each node's HTTP and HTTPS addresses, and the directory of [`EXECUTIONS`].
-async fn start(workload: &Value, pod: &Value) -> Result<(Cluster, Vec<[SocketAddr; 2]>, TempDir)> {
+/// Starts two nodes with `guests`. Returns each node's HTTP and HTTPS addresses, and the directory of [`EXECUTIONS`].
+async fn start(
+    guests: &[(&str, &[u8])],
+    workload: &Value,
+    pod: &Value,
+) -> Result<(Cluster, Vec<[SocketAddr; 2]>, TempDir)> {
     let executions = tempfile::tempdir()?;
     std::fs::write(executions.path().join(EXECUTIONS), "")?;
-    let flags =
-        [WITH_WORKERS, "--agents=2", "--allow-host-path", "--gateway-http-port=0", "--gateway-https-port=0"];
-    let up = harness::Cluster::start(&|home| ephemeral_cluster(home, &flags));
-    let cluster = Cluster { client: client_of(&up.data).await, up };
-    for (name, wasm) in GUESTS {
-        let file = cluster.up.path("guest.wasm");
-        std::fs::write(&file, wasm)?;
-        output(&cluster.up.data, &["image", "load", &file.to_string_lossy(), &format!("guests/{name}:v1")]);
+    let cluster = Cluster::start().agents(2).flag("--allow-host-path").free_gateway_ports().await?;
+    for (name, wasm) in guests {
+        cluster.load_image(wasm, &format!("guests/{name}:v1"))?;
         cluster.apply(&application(name, 0, workload, pod, executions.path())).await?;
     }
     let nodes = eventually("both gateways to serve all guests", || async {
-        let status = Api::<Ingress>::default_namespaced(cluster.client.clone()).get("p3").await?.status;
+        let status = Api::<Ingress>::default_namespaced(cluster.client()).get("p2").await?.status;
         let mut nodes = Vec::new();
         for node in status.and_then(|status| status.load_balancer?.ingress).unwrap_or_default() {
             let ip = node.ip.unwrap_or_default();
@@ -104,7 +90,9 @@ async fn start(workload: &Value, pod: &Value) -> Result<(Cluster, Vec<[SocketAdd
             ]);
         }
         ensure!(nodes.len() == 2);
-        for ([http, _], (name, _)) in nodes.iter().flat_map(|node| GUESTS.map(|guest| (node, guest))) {
+        for ([http, _], (name, _)) in
+            nodes.iter().flat_map(|node| guests.iter().map(move |guest| (node, guest)))
+        {
             post(*http, name, "/", 1).await?;
         }
         Ok(nodes)
@@ -138,10 +126,7 @@ async fn post(address: SocketAddr, host: &str, path: &str, body_bytes: usize) ->
 }
 
 async fn pods(cluster: &Cluster, labels: &str) -> Result<Vec<Pod>> {
-    Ok(Api::default_namespaced(cluster.client.clone())
-        .list(&ListParams::default().labels(labels))
-        .await?
-        .items)
+    Ok(Api::default_namespaced(cluster.client()).list(&ListParams::default().labels(labels)).await?.items)
 }
 
 /// Each round starts from zero pods and has two rollouts. `CORACLE_SERVING_REQUESTS` adds rounds, and fast clients, until
@@ -154,7 +139,7 @@ async fn mixed_traffic_survives_rollouts_and_scaling_to_zero() -> Result<()> {
         "scale.coracle.dev/target-concurrency": "1",
         "scale.coracle.dev/max-replicas": "2",
     });
-    let (cluster, nodes, executions) = start(&scaling, &json!({})).await?;
+    let (cluster, nodes, executions) = start(&GUESTS, &scaling, &json!({})).await?;
     let mut requests = vec![("/", 10), ("/sleep/700", 10), ("/stream/700", 0), ("/", 300_000)];
     requests.extend([("/", 10)].repeat(if wanted > 0 { 16 } else { 0 }));
     let sent = AtomicU64::new(0);
@@ -178,6 +163,9 @@ async fn mixed_traffic_survives_rollouts_and_scaling_to_zero() -> Result<()> {
                     let mut abandoned = TcpStream::connect(http).await?;
                     abandoned.write_all(head.as_bytes()).await?;
                     abandoned.read_u8().await?;
+                }
+                if wanted == 0 && path == "/" {
+                    tokio::time::sleep(PAUSE).await;
                 }
             }
             Ok(())
@@ -221,7 +209,7 @@ async fn wait_for_rollout(cluster: &Cluster, labels: &str) -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn guests_see_the_scheme_and_clients_see_early_responses() -> Result<()> {
-    let (_cluster, nodes, _executions) = start(&json!({}), &json!({})).await?;
+    let (_cluster, nodes, _executions) = start(&GUESTS[..2], &json!({}), &json!({})).await?;
     let connector = tokio_rustls::TlsConnector::from(Arc::new(coracle_pki::tls::insecure_client(None)?));
     for ([http, https], name) in nodes.iter().flat_map(|node| ["p2", "p3"].map(|name| (node, name))) {
         let head = format!("POST / HTTP/1.1\r\nhost: {name}\r\nx-forwarded-proto: https");
@@ -242,9 +230,9 @@ async fn guests_see_the_scheme_and_clients_see_early_responses() -> Result<()> {
 async fn burst_from_zero_is_spread_over_the_pods_that_it_starts() -> Result<()> {
     let scaling = json!({"scale.coracle.dev/idle-time": "2s", "scale.coracle.dev/target-concurrency": "1"});
     let (cluster, nodes, _executions) =
-        start(&scaling, &json!({"http.coracle.dev/concurrency": "1"})).await?;
+        start(&GUESTS[..1], &scaling, &json!({"http.coracle.dev/concurrency": "1"})).await?;
     eventually("the workload to scale to zero", || async {
-        let service = Api::<Service>::default_namespaced(cluster.client.clone()).get("p2").await?;
+        let service = Api::<Service>::default_namespaced(cluster.client()).get("p2").await?;
         ensure!(Activation::of(&service).is_some() && pods(&cluster, "app=p2").await?.is_empty());
         Ok(())
     })
@@ -254,9 +242,8 @@ async fn burst_from_zero_is_spread_over_the_pods_that_it_starts() -> Result<()> 
     let spread = eventually("four pods to handle a request", || async {
         let mut busy = Vec::new();
         for name in pods(&cluster, "app=p2").await?.into_iter().filter_map(|pod| pod.metadata.name) {
-            let log = Api::<Pod>::default_namespaced(cluster.client.clone())
-                .logs(&name, &LogParams::default())
-                .await?;
+            let log =
+                Api::<Pod>::default_namespaced(cluster.client()).logs(&name, &LogParams::default()).await?;
             busy.extend(log.contains("start").then_some(name));
         }
         ensure!(busy.len() == 4, "{busy:?}");
@@ -273,11 +260,11 @@ async fn burst_from_zero_is_spread_over_the_pods_that_it_starts() -> Result<()> 
 async fn scale_down_removes_idle_pods() -> Result<()> {
     let scaling = json!({"scale.coracle.dev/idle-time": "3s", "scale.coracle.dev/target-concurrency": "1"});
     let (cluster, nodes, _executions) =
-        start(&scaling, &json!({"http.coracle.dev/concurrency": "1"})).await?;
+        start(&GUESTS[..1], &scaling, &json!({"http.coracle.dev/concurrency": "1"})).await?;
     let [http, _] = nodes[0];
     // Succeeds if there are `count` pods, and one of them is handling the slow request.
     let is_busy = async |count: usize| {
-        let api = Api::<Pod>::default_namespaced(cluster.client.clone());
+        let api = Api::<Pod>::default_namespaced(cluster.client());
         let mut logs = String::new();
         let pods = pods(&cluster, "app=p2").await?;
         ensure!(pods.len() == count, "{} pods", pods.len());

@@ -8,12 +8,12 @@ mod proxy;
 
 use coracle_test_support::tool;
 
-use crate::harness::{Cluster, ephemeral_cluster};
+use crate::harness::Cluster;
 
 /// Starts an ephemeral cluster. Returns `None` if `kubectl` or one of the `tools` is missing.
 fn start(flags: &[&str], tools: &[&str]) -> Option<Cluster> {
     ["kubectl"].iter().chain(tools).try_for_each(|name| tool(name).map(drop))?;
-    let mut cluster = Cluster::start(&|home| ephemeral_cluster(home, flags));
+    let mut cluster = Cluster::start().ephemeral_defaults().flags(flags).launch().unwrap();
     cluster.shell.inherits_environment = false;
     for (name, field) in [("PROXY", "proxy"), ("SERVER", "server")] {
         cluster.shell.export(name, cluster.ready_json[field].as_str().unwrap_or_default());

@@ -8,9 +8,10 @@ use std::process::Stdio;
 use anyhow::ensure;
 use coracle_test_support::{python_client, tool};
 use coracle_testkit::eventually;
+use rustix::process::Signal;
 use serde_json::{Value, json};
 
-use crate::harness::{Cluster, Process, coracle, ephemeral_cluster};
+use crate::harness::{Cluster, Process, coracle};
 
 /// Runs `sh` with different options, depending on the image.
 const SHELL_RULES: &str = "rules:
@@ -22,27 +23,28 @@ const SHELL_RULES: &str = "rules:
 /// Starts an ephemeral cluster with image rules. Returns `None` if kubectl is missing.
 fn start(rules: &str, flags: &[&str]) -> Option<Cluster> {
     tool("kubectl")?;
-    let mut cluster = Cluster::start(&|home| {
-        std::fs::write(home.join("rules.yaml"), rules).unwrap();
-        let mut up = ephemeral_cluster(home, &["--image-rules=rules.yaml"]);
-        up.args(flags).current_dir(home).env("RUNNER_SECRET", "of-the-runner");
-        up
-    });
+    let builder =
+        Cluster::start().ephemeral_defaults().file("rules.yaml", rules).flag("--image-rules=rules.yaml");
+    let mut cluster = builder.flags(flags).env("RUNNER_SECRET", "of-the-runner").launch().unwrap();
     cluster.shell.is_strict = true;
-    cluster.shell.export("CORACLE_NODE_IP", cluster.ready_json["nodeIPs"][0].as_str().unwrap());
+    let node_ip = cluster.node_ip(0).to_string();
+    cluster.shell.export("CORACLE_NODE_IP", node_ip);
     Some(cluster)
 }
 
 async fn apply(cluster: &Cluster, object: &Value) {
-    cluster.write("object.json", &object.to_string());
     // A pod needs the ServiceAccount of its namespace.
-    cluster.until("kubectl apply -f object.json", "").await;
+    cluster.apply_eventually(&object.to_string()).await.unwrap();
 }
 
-/// Waits until a field of the pod's first container status contains `expected`.
-async fn container_status(cluster: &Cluster, pod: &str, field: &str, expected: &str) {
-    let script = format!("kubectl get pod {pod} -o jsonpath='{{.status.containerStatuses[0].{field}}}'");
-    cluster.until(&script, expected).await;
+/// Waits until the field of the pod's first container status at the JSON `pointer` contains `expected`.
+async fn container_status(cluster: &Cluster, pod: &str, pointer: &str, expected: &str) {
+    let path = format!("/api/v1/namespaces/default/pods/{pod}");
+    let contains = |pod: &Value| {
+        let field = pod["status"]["containerStatuses"][0].pointer(pointer);
+        field.is_some_and(|field| field.to_string().contains(expected))
+    };
+    cluster.until_object(&path, contains).await.unwrap();
 }
 
 /// A pod that runs a shell script once.
@@ -81,8 +83,8 @@ async fn commands_get_the_pods_environment_and_volumes_but_not_the_runners() {
         {"name": "cache", "emptyDir": {"medium": "Memory"}},
     ]);
     apply(&cluster, &object).await;
-    container_status(&cluster, "app", "state.terminated.exitCode", "42").await;
-    container_status(&cluster, "app", "state.terminated.message", "last words").await;
+    container_status(&cluster, "app", "/state/terminated/exitCode", "42").await;
+    container_status(&cluster, "app", "/state/terminated/message", "last words").await;
     let log = cluster.sh("kubectl logs app");
     for expected in
         ["WORD=of-the-pod", &"of-the-map".repeat(3), "bye", "HTTPS_PROXY=http://", "HTTP_PROXY=socks5://"]
@@ -92,7 +94,7 @@ async fn commands_get_the_pods_environment_and_volumes_but_not_the_runners() {
     assert!(!log.contains("evil") && !log.contains("of-the-runner"), "{log}");
 
     apply(&cluster, &pod("missing", "missing", "")).await;
-    container_status(&cluster, "missing", "state.terminated.message", "failed to start host command").await;
+    container_status(&cluster, "missing", "/state/terminated/message", "failed to start host command").await;
 }
 
 #[tokio::test]
@@ -102,7 +104,7 @@ async fn the_service_accounts_files_are_readable_at_their_usual_path() {
     let script = "dir=/var/run; dir=$dir/secrets/kubernetes.io/serviceaccount; ls $dir; stat -c %s $dir/namespace
         test -s $dir/token -a -r $dir/token -a ! -e $dir/other && ! touch $dir/other 2>&- && cat $dir/namespace";
     apply(&cluster, &pod("app", "client", script)).await;
-    container_status(&cluster, "app", "state", "terminated").await;
+    container_status(&cluster, "app", "/state", "terminated").await;
     assert_eq!(cluster.sh("kubectl logs app"), "ca.crt\nnamespace\ntoken\n7\ndefault");
 }
 
@@ -115,7 +117,10 @@ async fn other_namespaces_cannot_run_the_command() {
     object["metadata"]["annotations"] = json!({coracle_cri::HOST_COMMAND_RULE: "0"});
     object["spec"]["containers"][0]["imagePullPolicy"] = json!("Never");
     apply(&cluster, &object).await;
-    container_status(&cluster, "app -n kube-public", "state.waiting.reason", "ErrImageNeverPull").await;
+    let is_rejected = |pod: &Value| {
+        pod["status"]["containerStatuses"][0]["state"]["waiting"]["reason"] == "ErrImageNeverPull"
+    };
+    cluster.until_object("/api/v1/namespaces/kube-public/pods/app", is_rejected).await.unwrap();
     assert!(!marker.exists());
 }
 
@@ -151,7 +156,7 @@ async fn exec_probes_hooks_and_input_require_an_opt_in() {
         object["spec"]["volumes"] = json!([{"name": "data", "emptyDir": {}}]);
         apply(&cluster, &object).await;
     }
-    container_status(&cluster, "debug", "ready", "true").await;
+    container_status(&cluster, "debug", "/ready", "true").await;
     assert_eq!(cluster.sh("echo piped | kubectl exec -i debug -- cat"), "piped");
     let copy = "echo copied >in; kubectl cp in debug:/example; kubectl cp debug:/example out; cat out/in";
     assert_eq!(cluster.sh(copy), "copied");
@@ -174,7 +179,7 @@ async fn commands_restart_and_get_sigterm_before_sigkill() {
     let mut crashing = pod("crashing", "shell", "kill -SEGV $$$$");
     crashing["spec"]["restartPolicy"] = json!("Always");
     apply(&cluster, &crashing).await;
-    container_status(&cluster, "crashing", "lastState.terminated.exitCode", "139").await;
+    container_status(&cluster, "crashing", "/lastState/terminated/exitCode", "139").await;
 
     // The main process ignores the signal, and its child reports it.
     let marker = cluster.path("marker");
@@ -183,13 +188,13 @@ async fn commands_restart_and_get_sigterm_before_sigkill() {
     cluster.until("kubectl logs stubborn", "started").await;
     cluster.sh("kubectl delete pod stubborn --grace-period 600 --wait=false");
     cluster.until("ls", "marker").await;
-    container_status(&cluster, "stubborn", "state", "running").await;
+    container_status(&cluster, "stubborn", "/state", "running").await;
     cluster.sh("kubectl delete pod stubborn --grace-period 1 --timeout 2m");
 }
 
 #[tokio::test]
 async fn no_descendant_outlives_its_container_or_a_killed_cluster() {
-    let Some(mut cluster) = start(SHELL_RULES, &[]) else { return };
+    let Some(cluster) = start(SHELL_RULES, &[]) else { return };
     // A child, and a daemon that has left the process group and been orphaned.
     let script = "sleep 600 & echo $!; (setsid sleep 600 & echo $!); echo started";
     apply(&cluster, &pod("exits", "shell", script)).await;
@@ -197,13 +202,13 @@ async fn no_descendant_outlives_its_container_or_a_killed_cluster() {
     let pids =
         |log: String| log.replace("started", "").split_whitespace().map(str::to_owned).collect::<Vec<_>>();
 
-    container_status(&cluster, "exits", "state.terminated.reason", "Completed").await;
+    container_status(&cluster, "exits", "/state/terminated/reason", "Completed").await;
     let exited = pids(cluster.sh("kubectl logs exits"));
     assert!(exited.len() == 2 && !exited.iter().any(|pid| is_running(pid)), "{exited:?}");
 
     let running = pids(cluster.until("kubectl logs stays", "started").await);
     assert!(running.len() == 4 && running.iter().all(|pid| is_running(pid)), "{running:?}");
-    cluster.process.child.kill().unwrap();
+    cluster.process().signal(Signal::KILL);
     let have_exited = || async {
         ensure!(!running.iter().any(|pid| is_running(pid)), "{running:?}");
         Ok(())

@@ -6,7 +6,7 @@ use coracle_test_support::tool;
 use coracle_testkit::eventually;
 use serde_json::{Value, json};
 
-use crate::harness::{Cluster, ephemeral_cluster, failure, output, run_to_exit, stdout};
+use crate::harness::{Cluster, failure, output, run_to_exit, stdout};
 
 const CHART: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/e2e/image_rules/chart");
 const HELLO: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../../wasm-samples/prebuilt/hello.wasm");
@@ -15,11 +15,8 @@ const GUIDE: &str = include_str!("../../../../../../docs/guides/ci/image-rules.m
 /// Starts an ephemeral cluster with image rules. Returns `None` if kubectl is missing.
 fn start(rules: &str) -> Option<Cluster> {
     tool("kubectl")?;
-    let mut cluster = Cluster::start(&|home| {
-        let file = home.join("rules.yaml");
-        std::fs::write(&file, rules).unwrap();
-        ephemeral_cluster(home, &["--image-rules", file.to_str().unwrap()])
-    });
+    let builder = Cluster::start().ephemeral_defaults().file("rules.yaml", rules);
+    let mut cluster = builder.flag("--image-rules=rules.yaml").launch().unwrap();
     cluster.shell.export("no_proxy", "*");
     Some(cluster)
 }

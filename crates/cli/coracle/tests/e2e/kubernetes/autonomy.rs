@@ -61,7 +61,7 @@ async fn wait_for_pods(cluster: &Cluster, node: &str, image: &str, count: usize)
     .await
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn offline_node_retains_pods_without_blocking_rollouts() -> Result<()> {
     let cluster = Cluster::start().agents(0).fake_nodes(2, "{}").await?;
     cluster.apply(&workloads("old")).await?;
@@ -112,13 +112,12 @@ async fn offline_node_retains_pods_without_blocking_rollouts() -> Result<()> {
     wait_for_pod_fields(&cluster, "db-1", &image).await?;
     let updated = [("/status/updatedNumberScheduled", json!(2)), ("/status/numberAvailable", json!(2))];
     wait_for_fields(&cluster, "/apis/apps/v1/namespaces/default/daemonsets/daemon", &updated).await?;
-    cluster.stop().await;
     Ok(())
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn any_node_prefetches_images_and_reports_invalid_ones() -> Result<()> {
-    let cluster = Cluster::start().await?;
+    let cluster = Cluster::shared();
     let spec = "{containers: [{name: c, image: coracle.local/samples/hello}]}";
     cluster.apply(&format!("{{apiVersion: v1, kind: Pod, metadata: {{name: web}}, spec: {spec}}}")).await?;
     let pods: Api<Pod> = Api::default_namespaced(cluster.client());
@@ -141,6 +140,5 @@ async fn any_node_prefetches_images_and_reports_invalid_ones() -> Result<()> {
         .await?;
         ensure!((progress == Progress::Done) == is_valid, "{image}: {progress:?}");
     }
-    cluster.stop().await;
     Ok(())
 }

@@ -33,7 +33,7 @@ spec:
   metrics: [{type: Resource, resource: {name: cpu, target: {type: Utilization, averageUtilization: 50}}}]
 ";
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn busy_workload_scales_to_max_replicas() -> Result<()> {
     let cluster = Cluster::start().await?;
     cluster.apply(BUSY).await?;
@@ -53,6 +53,5 @@ async fn busy_workload_scales_to_max_replicas() -> Result<()> {
             "{reported}"
         );
     }
-    cluster.stop().await;
     Ok(())
 }

@@ -13,19 +13,19 @@ use crate::kubernetes::fake_nodes::wait_for_pod_fields;
 const EXIT_CODE: &str = "/status/containerStatuses/0/state/terminated/exitCode";
 const NGINX: &str = "coracle.local/samples/nginx:latest";
 
-/// The cases share one cluster, to compile the toolbox only once.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+/// The cases share one namespace, and with it a worker.
+#[tokio::test]
 async fn behave_like_the_images_that_they_replace() -> Result<()> {
-    let cluster = Cluster::start().await?;
-    container_name_does_not_select_the_program(&cluster).await?;
-    bin_is_a_directory(&cluster).await?;
-    has_the_tools_that_client_suites_run(&cluster).await?;
-    curl_reports_real_responses(&cluster).await?;
-    nginx_serves_files(&cluster).await?;
-    nginx_uses_mounted_ports_and_pages(&cluster).await?;
-    nginx_and_pause_stop_with_code_zero(&cluster).await?;
-    cluster.stop().await;
-    Ok(())
+    let cluster = Cluster::shared();
+    tokio::try_join!(
+        container_name_does_not_select_the_program(&cluster),
+        bin_is_a_directory(&cluster),
+        has_the_tools_that_client_suites_run(&cluster),
+        curl_reports_real_responses(&cluster),
+        nginx_serves_files(&cluster),
+        nginx_uses_mounted_ports_and_pages(&cluster),
+    )?;
+    nginx_and_pause_stop_with_code_zero(&cluster).await
 }
 
 async fn container_name_does_not_select_the_program(cluster: &Cluster) -> Result<()> {
@@ -120,7 +120,7 @@ async fn nginx_uses_mounted_ports_and_pages(cluster: &Cluster) -> Result<()> {
     let container = json!({"image": NGINX, "volumeMounts": mounts, "readinessProbe": probe});
     create(cluster, "site", json!({"volumes": [{"name": "v", "configMap": {"name": "site"}}]}), container)
         .await?;
-    let pod = cluster.ready_pod("default", "site").await?;
+    let pod = cluster.ready_pod(cluster.namespace(), "site").await?;
     let address = pod.status.and_then(|status| status.pod_ip).context("no pod IP")?;
     let script = format!("wget -qO- http://{address}:8080/; nc -z {address} 81 2> /dev/null || echo closed");
     create(cluster, "visitor", json!({}), shell(&script)).await?;
@@ -135,7 +135,7 @@ async fn nginx_and_pause_stop_with_code_zero(cluster: &Cluster) -> Result<()> {
     create(cluster, "pause", json!({}), container).await?;
     let pods = Api::<Pod>::default_namespaced(cluster.client());
     for name in ["site", "pause"] {
-        cluster.ready_pod("default", name).await?;
+        cluster.ready_pod(cluster.namespace(), name).await?;
         let deadline = Patch::Merge(json!({"spec": {"activeDeadlineSeconds": 1}}));
         pods.patch(name, &PatchParams::default(), &deadline).await?;
         let pod = wait_for_pod_fields(cluster, name, &[(EXIT_CODE, json!(0))]).await?;

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
+use coracle_client::controls::Controls;
 use coracle_testkit::eventually;
 use k8s_openapi::api::batch::v1::Job;
 use k8s_openapi::api::core::v1::Secret;
@@ -16,17 +17,15 @@ use crate::kubernetes::fake_nodes::{wait_for_fields, wait_for_pod_fields};
 
 const DAY: Duration = Duration::from_secs(24 * 3600);
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn cron_job_runs_on_schedule_and_job_expires() -> Result<()> {
-    let (cluster, other) = tokio::try_join!(
-        Cluster::start().agents(0).fake_nodes(1, "{}").into_future(),
-        Cluster::start().agents(0).into_future()
-    )?;
+    let cluster = Cluster::start().agents(0).fake_nodes(1, "{}").await?;
+    let other = Cluster::shared();
     let controls = cluster.controls();
     // Objects get their timestamps from the test clock; by the real one, this CronJob would have missed a
     // run.
     let started_at = controls.advance_clock(DAY * 400).await?;
-    ensure!(other.controls().now().await? < Timestamp::now() + DAY);
+    ensure!(Controls::new(other.client()).now().await? < Timestamp::now() + DAY);
     let schedule = (started_at + DAY * 10).strftime("0 0 %-d %-m *");
     let cron_job = format!(
         "apiVersion: batch/v1
@@ -57,11 +56,10 @@ spec:
         Ok(())
     })
     .await?;
-    tokio::join!(cluster.stop(), other.stop());
     Ok(())
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn advancing_clock_expires_pod_deadlines_and_renews_certificates_once() -> Result<()> {
     let cluster = Cluster::start().await?;
     let manifest = "apiVersion: v1
@@ -99,6 +97,5 @@ spec:
         .and_then(|status| status.container_statuses?.pop()?.state?.running?.started_at);
     ensure!(started.as_ref().is_some_and(|at| at.0 > Timestamp::now() + DAY * 999), "{started:?}");
     ensure!(secrets.get("shop").await?.data == renewed);
-    cluster.stop().await;
     Ok(())
 }

@@ -4,7 +4,6 @@
 use std::path::Path;
 
 use anyhow::{Context as _, Result, ensure};
-use coracle_images::{Puller, Store};
 use coracle_test_support::tool;
 use coracle_testkit::eventually;
 use http::Request;
@@ -20,19 +19,14 @@ const AGNHOST: &str = "example.test/agnhost:1";
 const SAMPLE_APISERVER: &str = "example.test/sample-apiserver:1";
 const TOOLBOX: &str = "coracle.local/samples/toolbox:latest";
 
-/// Starts a cluster with the images, built as documented. Returns `None` if `openssl` is missing.
-async fn cluster_with_images(dir: &Path) -> Result<Option<Cluster>> {
-    if tool("openssl").is_none() {
-        return Ok(None);
-    }
-    let archive = dir.join("images.tar");
-    let data = dir.join("data");
+/// Builds the images as documented, and loads them.
+fn load_images(cluster: &Cluster) -> Result<()> {
+    let archive = cluster.path("images.tar");
     let script = Path::new(env!("CORACLE_ROOT")).join("images/conformance/images.sh");
     let created =
         std::process::Command::new(script).arg(&archive).args([AGNHOST, SAMPLE_APISERVER]).output()?;
     ensure!(created.status.success(), "{}", String::from_utf8_lossy(&created.stderr));
-    Puller::from(Store::open(Some(&data.join("images")))?).load_archive(&archive, None).await?;
-    Ok(Some(Cluster::start().data_dir(&data).await?))
+    cluster.load_archive(&archive)
 }
 
 /// Creates a single-container pod that runs once. `spec` and `container` supply the other fields.
@@ -62,9 +56,9 @@ pub fn shell(script: &str) -> Value {
     json!({"image": TOOLBOX, "command": ["/bin/sh", "-c", format!("exec 2>&1; {script}")]})
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn a_container_sees_its_mounts_and_kernel_parameters() -> Result<()> {
-    let cluster = Cluster::start().await?;
+    let cluster = Cluster::shared();
     let spec = json!({
         "securityContext": {"sysctls": [{"name": "kernel/shm_rmid_forced", "value": "1"}]},
         "volumes": [{"name": "memory", "emptyDir": {"medium": "Memory"}}],
@@ -81,23 +75,20 @@ async fn a_container_sees_its_mounts_and_kernel_parameters() -> Result<()> {
         /bin/sh: can't create /file: Read-only file system\n\
         ip: Operation not permitted: the pod network is read-only\n1\n";
     assert_eq!(output(&cluster, "system").await?, expected);
-    cluster.stop().await;
     Ok(())
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn privileged_containers_run_where_host_paths_are_allowed() -> Result<()> {
     let mut container = shell("echo ran");
     container["securityContext"] = json!({"privileged": true});
     let open = Cluster::start().flag("--allow-host-path").await?;
     create(&open, "privileged", json!({}), container.clone()).await?;
     assert_eq!(output(&open, "privileged").await?, "ran\n");
-    open.stop().await;
-    let closed = Cluster::start().await?;
+    let closed = Cluster::shared();
     create(&closed, "privileged", json!({}), container).await?;
     let rejection = closed.event("privileged", "Failed").await?;
     ensure!(rejection.contains("--allow-host-path"), "{rejection}");
-    closed.stop().await;
     Ok(())
 }
 
@@ -105,61 +96,70 @@ const NAMED: &str = "
 apiVersion: v1
 kind: Service
 metadata: {name: web}
-spec: {clusterIP: 10.47.7.7, ports: [{name: http, port: 80}]}
+spec: {ports: [{name: http, port: 80}]}
 ---
 apiVersion: v1
 kind: Service
 metadata: {name: alias}
-spec: {type: ExternalName, externalName: web.default.svc.cluster.local}
+spec: {type: ExternalName, externalName: web.DOMAIN}
 ";
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn dig_and_nslookup_get_the_records_of_services() -> Result<()> {
-    let cluster = Cluster::start().await?;
-    cluster.apply(NAMED).await?;
+    let cluster = Cluster::shared();
+    let namespace = cluster.namespace();
+    let domain = format!("{namespace}.svc.cluster.local");
+    cluster.apply(&NAMED.replace("DOMAIN", &domain)).await?;
+    let web = cluster.until_object(&format!("/api/v1/namespaces/{namespace}/services/web"), |_| true).await?;
+    let address = web["spec"]["clusterIP"].as_str().context("no cluster IP")?;
+    let fill = |text: &str| {
+        text.replace("WEB", "web.DOMAIN").replace("DOMAIN", &domain).replace("CLUSTER_IP", address)
+    };
+
     let script = "until nslookup alias > /dev/null; do sleep 0.05; done
         dig +notcp +noall +answer +search web A | tr -s '\\t' ' ' | cut -d' ' -f1,3-
         dig +tcp +short +search _http._tcp.web SRV | cut -d' ' -f3-
-        dig +short -x 10.47.7.7
-        dig +short alias.default.svc.cluster.local CNAME
-        dig none.default.svc.cluster.local | grep -o 'status: [A-Z]*'
+        dig +short -x CLUSTER_IP
+        dig +short alias.DOMAIN CNAME
+        dig none.DOMAIN | grep -o 'status: [A-Z]*'
         nslookup alias | tail -n 3
-        nslookup none.default.svc.cluster.local. | tail -n 1";
-    create(&cluster, "asker", json!({}), shell(script)).await?;
-    let expected = "WEB. IN A 10.47.7.7\n80 WEB.\nWEB.\nWEB.\nstatus: NXDOMAIN\n\
-        alias.default.svc.cluster.local\tcanonical name = WEB.\nName:\tWEB\nAddress: 10.47.7.7\n\
-        ** server can't find none.default.svc.cluster.local.: NXDOMAIN\n";
-    assert_eq!(output(&cluster, "asker").await?, expected.replace("WEB", "web.default.svc.cluster.local"));
-    cluster.stop().await;
+        nslookup none.DOMAIN. | tail -n 1";
+    create(&cluster, "asker", json!({}), shell(&fill(script))).await?;
+    let expected = "WEB. IN A CLUSTER_IP\n80 WEB.\nWEB.\nWEB.\nstatus: NXDOMAIN\n\
+        alias.DOMAIN\tcanonical name = WEB.\nName:\tWEB\nAddress: CLUSTER_IP\n\
+        ** server can't find none.DOMAIN.: NXDOMAIN\n";
+    assert_eq!(output(&cluster, "asker").await?, fill(expected));
     Ok(())
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn a_pod_resolves_its_full_name_without_a_service() -> Result<()> {
-    let cluster = Cluster::start().await?;
+    let cluster = Cluster::shared();
+    let full_name = format!("h.sub.{}.svc.cluster.local", cluster.namespace());
     for (name, is_full) in [("short", false), ("full", true)] {
         let spec = json!({"hostname": "h", "subdomain": "sub", "setHostnameAsFQDN": is_full});
-        create(&cluster, name, spec, shell("getent hosts h.sub.default.svc.cluster.local h")).await?;
+        create(&cluster, name, spec, shell(&format!("getent hosts {full_name} h"))).await?;
         let log = output(&cluster, name).await?;
         let pod: Pod = Api::default_namespaced(cluster.client()).get(name).await?;
         let ip = pod.status.and_then(|status| status.pod_ip).context("no address")?;
-        assert_eq!(log, format!("{ip:<15} h.sub.default.svc.cluster.local\n{ip:<15} h\n"));
+        assert_eq!(log, format!("{ip:<15} {full_name}\n{ip:<15} h\n"));
     }
-    cluster.stop().await;
     Ok(())
 }
 
 /// The cases share one cluster, to compile the images only once.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn conformance_images_report_observed_state() -> Result<()> {
-    let dir = tempfile::tempdir()?;
-    let Some(cluster) = cluster_with_images(dir.path()).await? else { return Ok(()) };
-    mounttest_reports_modes_and_types(&cluster).await?;
-    groups_of_the_image_are_merged_unless_strict(&cluster).await?;
-    proxy_rewrites_page_links(&cluster).await?;
-    redirect_to_another_host_is_a_probe_warning(&cluster).await?;
+    let Some(_) = tool("openssl") else { return Ok(()) };
+    let cluster = Cluster::start().await?;
+    load_images(&cluster)?;
+    tokio::try_join!(
+        mounttest_reports_modes_and_types(&cluster),
+        groups_of_the_image_are_merged_unless_strict(&cluster),
+        proxy_rewrites_page_links(&cluster),
+        redirect_to_another_host_is_a_probe_warning(&cluster),
+    )?;
     an_extension_server_runs_in_a_pod(&cluster).await?;
-    cluster.stop().await;
     Ok(())
 }
 

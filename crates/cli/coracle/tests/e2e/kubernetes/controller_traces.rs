@@ -8,7 +8,7 @@ use kube::api::ListParams;
 
 use crate::harness::Cluster;
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn workloads_leave_the_same_traces_as_in_kubernetes() -> Result<()> {
     let cluster = Cluster::start().agents(0).fake_nodes(1, "{}").await?;
     for kind in ["StatefulSet", "DaemonSet"] {
@@ -36,6 +36,5 @@ spec:
         Ok(())
     })
     .await?;
-    cluster.stop().await;
     Ok(())
 }

@@ -47,9 +47,9 @@ async fn available(cluster: &Cluster, replicas: i32) -> Result<Deployment> {
     .await
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn a_deployment_rolls_and_keeps_its_history() -> Result<()> {
-    let cluster = Cluster::start().await?;
+    let cluster = Cluster::shared();
     cluster.apply(&deployment(3, "one")).await?;
     available(&cluster, 3).await?;
     cluster.apply(&deployment(3, "two")).await?;
@@ -70,13 +70,12 @@ async fn a_deployment_rolls_and_keeps_its_history() -> Result<()> {
 
     cluster.apply(&deployment(1, "two")).await?;
     available(&cluster, 1).await?;
-    cluster.stop().await;
     Ok(())
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn deployment_deletion_cascades_to_pods() -> Result<()> {
-    let cluster = Cluster::start().await?;
+    let cluster = Cluster::shared();
     cluster.apply(&deployment(2, "x")).await?;
     available(&cluster, 2).await?;
     let api: Api<Deployment> = Api::default_namespaced(cluster.client());
@@ -90,13 +89,12 @@ async fn deployment_deletion_cascades_to_pods() -> Result<()> {
         Ok(())
     })
     .await?;
-    cluster.stop().await;
     Ok(())
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn jobs_complete_or_reach_backoff_limit() -> Result<()> {
-    let cluster = Cluster::start().await?;
+    let cluster = Cluster::shared();
     let job = |name: &str, code: u8| {
         format!(
             "apiVersion: batch/v1
@@ -129,36 +127,36 @@ spec:
         .await?;
     }
     ensure!(jobs.get("good").await?.status.unwrap_or_default().succeeded == Some(2));
-    cluster.stop().await;
     Ok(())
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn namespace_is_initialized_and_cleaned_up() -> Result<()> {
-    let cluster = Cluster::start().agents(0).await?;
-    cluster.apply("apiVersion: v1\nkind: Namespace\nmetadata: {name: team}\n").await?;
-    let accounts: Api<ServiceAccount> = Api::namespaced(cluster.client(), "team");
-    let maps: Api<ConfigMap> = Api::namespaced(cluster.client(), "team");
+    let cluster = Cluster::shared();
+    let team = cluster.add_namespace("team").await?;
+    let accounts: Api<ServiceAccount> = Api::namespaced(cluster.client(), &team);
+    let maps: Api<ConfigMap> = Api::namespaced(cluster.client(), &team);
     eventually("the default ServiceAccount", || async { Ok(accounts.get("default").await?) }).await?;
     let ca = eventually("the root CA", || async { Ok(maps.get("kube-root-ca.crt").await?) }).await?;
     ensure!(ca.data.unwrap_or_default()["ca.crt"].contains("BEGIN CERTIFICATE"));
 
-    cluster.apply("apiVersion: v1\nkind: ConfigMap\nmetadata: {name: a, namespace: team}\n").await?;
+    cluster
+        .apply(&format!("apiVersion: v1\nkind: ConfigMap\nmetadata: {{name: a, namespace: {team}}}\n"))
+        .await?;
     let namespaces: Api<Namespace> = Api::all(cluster.client());
-    namespaces.delete("team", &DeleteParams::default()).await?;
+    namespaces.delete(&team, &DeleteParams::default()).await?;
     eventually("the namespace to be deleted", || async {
-        ensure!(namespaces.get_opt("team").await?.is_none());
+        ensure!(namespaces.get_opt(&team).await?.is_none());
         Ok(())
     })
     .await?;
     ensure!(maps.list(&ListParams::default()).await?.items.is_empty());
-    cluster.stop().await;
     Ok(())
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn orphan_deletion_preserves_dependents() -> Result<()> {
-    let cluster = Cluster::start().agents(0).await?;
+    let cluster = Cluster::shared();
     cluster.apply(&deployment(1, "x")).await?;
     let sets: Api<ReplicaSet> = Api::default_namespaced(cluster.client());
     let set = eventually("the replica set", || async {
@@ -178,26 +176,24 @@ async fn orphan_deletion_preserves_dependents() -> Result<()> {
     .await?;
     let kept = sets.get(&name).await?;
     ensure!(kept.metadata.owner_references.unwrap_or_default().is_empty());
-    cluster.stop().await;
     Ok(())
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn scaling_through_the_subresource() -> Result<()> {
-    let cluster = Cluster::start().await?;
+    let cluster = Cluster::shared();
     cluster.apply(&deployment(1, "x")).await?;
     available(&cluster, 1).await?;
     let api: Api<Deployment> = Api::default_namespaced(cluster.client());
     let patch = Patch::Merge(json!({"spec": {"replicas": 4}}));
     api.patch_scale("web", &PatchParams::default(), &patch).await?;
     available(&cluster, 4).await?;
-    cluster.stop().await;
     Ok(())
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn cluster_scoped_object_outlives_namespaced_owner() -> Result<()> {
-    let cluster = Cluster::start().agents(0).await?;
+    let cluster = Cluster::shared();
     let maps: Api<ConfigMap> = Api::default_namespaced(cluster.client());
     let roles: Api<ClusterRole> = Api::all(cluster.client());
     for policy in [DeleteParams::foreground(), DeleteParams::background(), DeleteParams::orphan()] {
@@ -219,7 +215,12 @@ metadata: {{name: child, {owners}}}
 "
             ))
             .await?;
-        let message = cluster.event(&role, "OwnerRefInvalidNamespace").await?;
+        // The event is not in the test's namespace.
+        let path = format!(
+            "/api/v1/events?fieldSelector=involvedObject.name%3D{role},reason%3DOwnerRefInvalidNamespace"
+        );
+        let events = cluster.until_object(&path, |events| events["items"][0].is_object()).await?;
+        let message = events["items"][0]["message"].as_str().context("no message")?;
         let who = format!("[v1/ConfigMap, namespace: , name: parent, uid: {uid}]");
         ensure!(message == format!("ownerRef {who} does not exist in namespace \"\""), "{message}");
         maps.delete("parent", &policy).await?;
@@ -230,9 +231,9 @@ metadata: {{name: child, {owners}}}
             Ok(())
         })
         .await?;
-        let role = roles.get(&role).await?;
-        ensure!(role.metadata.deletion_timestamp.is_none(), "{policy:?}: {role:?}");
+        let kept = roles.get(&role).await?;
+        ensure!(kept.metadata.deletion_timestamp.is_none(), "{policy:?}: {kept:?}");
+        roles.delete(&role, &DeleteParams::default()).await?;
     }
-    cluster.stop().await;
     Ok(())
 }

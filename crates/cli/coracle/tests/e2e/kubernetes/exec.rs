@@ -2,9 +2,9 @@
 
 use std::path::Path;
 use std::process::{Output, Stdio};
+use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail, ensure};
-use coracle_images::{Puller, Store};
 use coracle_test_support::{captured, home_variables, python_client, tool};
 use coracle_testkit::eventually;
 use k8s_openapi::api::core::v1::{Event, Pod};
@@ -59,13 +59,13 @@ fn text(bytes: &[u8]) -> String {
 }
 
 async fn toolbox() -> Result<Cluster> {
-    let cluster = Cluster::start().await?;
+    let cluster = Cluster::shared();
     cluster.apply(TOOLBOX).await?;
-    cluster.ready_pod("default", "toolbox").await?;
+    cluster.ready_pod(cluster.namespace(), "toolbox").await?;
     Ok(cluster)
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn commands_have_streams_and_exit_codes() -> Result<()> {
     let Some(program) = tool("kubectl") else { return Ok(()) };
     let cluster = toolbox().await?;
@@ -96,14 +96,14 @@ async fn commands_have_streams_and_exit_codes() -> Result<()> {
         let output = cluster.run_raw(&program, &["exec", "toolbox", "-c", "other", "--", "ls"]).await?;
         ensure!(text(&output.stderr).contains("container other is not valid for pod toolbox"), "{output:?}");
     }
-    cluster.stop().await;
     Ok(())
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn any_program_of_an_image_can_be_executed() -> Result<()> {
     let Some(program) = tool("kubectl") else { return Ok(()) };
-    let image = "example.test/tools:v1";
+    let cluster = Cluster::shared();
+    let image = format!("example.test/{}:v1", cluster.unique_name("tools"));
     let files = [
         (
             "bin/toolbox.wasm".to_owned(),
@@ -116,19 +116,15 @@ async fn any_program_of_an_image_can_be_executed() -> Result<()> {
     ];
     let config = json!({"os": "wasip1", "architecture": "wasm", "config": {"Entrypoint": ["toolbox", "sleep", "infinity"]}});
     let mut archive = Archive::new();
-    archive.image(image, (CONFIG, &config), &[(LAYER, tar(&files)?)]);
-    let dir = tempfile::tempdir()?;
-    archive.write(&dir.path().join("tools.tar"))?;
-    let data = dir.path().join("data");
-    let store = Store::open(Some(&data.join("images")))?;
-    Puller::from(store).load_archive(&dir.path().join("tools.tar"), None).await?;
-    let cluster = Cluster::start().data_dir(&data).await?;
+    archive.image(&image, (CONFIG, &config), &[(LAYER, tar(&files)?)]);
+    archive.write(&cluster.path("tools.tar"))?;
+    cluster.load_archive(&cluster.path("tools.tar"))?;
     cluster
         .apply(&format!(
             "{{apiVersion: v1, kind: Pod, metadata: {{name: tools}}, spec: {{containers: [{{name: c, image: '{image}'}}]}}}}"
         ))
         .await?;
-    cluster.ready_pod("default", "tools").await?;
+    cluster.ready_pod(cluster.namespace(), "tools").await?;
     let exec = async |command: &[&str]| {
         cluster.run_raw(&program, &[&["exec", "tools", "--"], command].concat()).await
     };
@@ -139,16 +135,14 @@ async fn any_program_of_an_image_can_be_executed() -> Result<()> {
     }
     let output = exec(&["nothing", "x"]).await?;
     ensure!(!output.status.success() && text(&output.stderr).contains("nothing"), "{output:?}");
-    cluster.stop().await;
     Ok(())
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn files_are_copied_both_ways() -> Result<()> {
     let Some(program) = tool("kubectl") else { return Ok(()) };
     let cluster = toolbox().await?;
-    let dir = tempfile::tempdir()?;
-    let path = |name: &str| dir.path().join(name).display().to_string();
+    let path = |name: &str| cluster.path(name).display().to_string();
     let content: Vec<u8> = (0..100_000_u32).flat_map(|n| n.wrapping_mul(n).to_le_bytes()).collect();
     std::fs::create_dir_all(path("there/deep/er"))?;
     std::fs::write(path("there/deep/er/file"), &content)?;
@@ -164,14 +158,13 @@ async fn files_are_copied_both_ways() -> Result<()> {
         ensure!(std::fs::read(format!("{back}/deep/er/file"))? == content);
         ensure!(std::fs::read_to_string(format!("{back}/{}", "long".repeat(40)))? == "named at length");
     }
-    cluster.stop().await;
     Ok(())
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn attaches_to_stdin_and_stdout() -> Result<()> {
     let Some(program) = tool("kubectl") else { return Ok(()) };
-    let cluster = Cluster::start().await?;
+    let cluster = Cluster::shared();
     for (index, program) in versions(&program)?.iter().enumerate() {
         let name = format!("reader-{index}");
         cluster
@@ -186,7 +179,7 @@ spec:
 "
             ))
             .await?;
-        cluster.ready_pod("default", &name).await?;
+        cluster.ready_pod(cluster.namespace(), &name).await?;
         let output = with_input(&cluster, program, &["attach", "-i", &name], b"one\ntwo\n").await?;
         ensure!(output.status.success() && output.stdout == b"one\ntwo\n", "{output:?}");
         let pods: Api<Pod> = Api::default_namespaced(cluster.client());
@@ -200,7 +193,7 @@ spec:
     }
     // A shared stdin stays open, and a client detaches once it has sent its input.
     cluster.apply(READER).await?;
-    cluster.ready_pod("default", "reader").await?;
+    cluster.ready_pod(cluster.namespace(), "reader").await?;
     let pods: Api<Pod> = Api::default_namespaced(cluster.client());
     for (line, all) in [("one\n", "one\n"), ("two\n", "one\ntwo\n")] {
         let output = with_input(&cluster, &program, &["attach", "-i", "reader"], line.as_bytes()).await?;
@@ -212,7 +205,6 @@ spec:
         })
         .await?;
     }
-    cluster.stop().await;
     Ok(())
 }
 
@@ -239,12 +231,12 @@ async fn forward(cluster: &Cluster, program: &Path, to: &str) -> Result<Forwarde
     Ok(Forwarder { _kubectl: child, _stdout: lines, port: port.context(line)? })
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn ports_are_forwarded() -> Result<()> {
     let Some(program) = tool("kubectl") else { return Ok(()) };
-    let cluster = Cluster::start().await?;
+    let cluster = Cluster::shared();
     cluster.apply(HELLO).await?;
-    cluster.ready_pod("default", "web").await?;
+    cluster.ready_pod(cluster.namespace(), "web").await?;
     for program in versions(&program)? {
         let web = forward(&cluster, &program, ":8080").await?;
         for _ in 0..20 {
@@ -254,24 +246,22 @@ async fn ports_are_forwarded() -> Result<()> {
         let nobodys = forward(&cluster, &program, ":81").await?;
         ensure!(cluster.http_get([127, 0, 0, 1].into(), nobodys.port, "/").await.is_err());
     }
-    cluster.stop().await;
     Ok(())
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn the_python_clients_streams() -> Result<()> {
     let Some(python) = python_client() else { return Ok(()) };
     let cluster = toolbox().await?;
     cluster.apply(HELLO).await?;
-    cluster.ready_pod("default", "web").await?;
+    cluster.ready_pod(cluster.namespace(), "web").await?;
     let script = concat!(env!("CORACLE_ROOT"), "tests/python/streams.py");
     cluster.run(Path::new(&python), &[script]).await?;
-    cluster.stop().await;
     Ok(())
 }
 
 /// As in kube-apiserver, read access does not allow exec, however the stream is opened.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn read_permission_does_not_allow_exec() -> Result<()> {
     let Some(program) = tool("kubectl") else { return Ok(()) };
     let cluster = toolbox().await?;
@@ -279,7 +269,7 @@ async fn read_permission_does_not_allow_exec() -> Result<()> {
         format!(
             "apiVersion: rbac.authorization.k8s.io/v1
 kind: Role
-metadata: {{name: exec, namespace: default}}
+metadata: {{name: exec}}
 rules:
 - {{apiGroups: [''], resources: [pods], verbs: [get]}}
 - {{apiGroups: [''], resources: [pods/exec], verbs: [{verbs}]}}
@@ -287,18 +277,18 @@ rules:
         )
     };
     cluster.apply(&role("get")).await?;
-    cluster
-        .apply(
-            "apiVersion: rbac.authorization.k8s.io/v1
+    let user = cluster.unique_name("ann");
+    let binding = format!(
+        "apiVersion: rbac.authorization.k8s.io/v1
 kind: RoleBinding
-metadata: {name: exec, namespace: default}
-roleRef: {apiGroup: rbac.authorization.k8s.io, kind: Role, name: exec}
-subjects: [{apiGroup: rbac.authorization.k8s.io, kind: User, name: ann}]
-",
-        )
-        .await?;
+metadata: {{name: exec}}
+roleRef: {{apiGroup: rbac.authorization.k8s.io, kind: Role, name: exec}}
+subjects: [{{apiGroup: rbac.authorization.k8s.io, kind: User, name: {user}}}]
+"
+    );
+    cluster.apply(&binding).await?;
     let programs = versions(&program)?;
-    let exec = ["exec", "--as=ann", "toolbox", "--", "echo", "in"];
+    let exec = ["exec", "--as", user.as_str(), "toolbox", "--", "echo", "in"];
     for program in &programs {
         let output = cluster.run_raw(program, &exec).await?;
         let messages = text(&output.stderr);
@@ -315,31 +305,28 @@ subjects: [{apiGroup: rbac.authorization.k8s.io, kind: User, name: ann}]
         })
         .await?;
     }
-    cluster.stop().await;
     Ok(())
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn admission_policies_apply_to_exec() -> Result<()> {
     let Some(program) = tool("kubectl") else { return Ok(()) };
     let cluster = toolbox().await?;
-    cluster
-        .apply(
-            "apiVersion: admissionregistration.k8s.io/v1
+    let policy = "apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicy
-metadata: {name: no-rm}
+metadata: {name: NAMESPACE-no-rm}
 spec:
   matchConstraints:
+    namespaceSelector: {matchLabels: {kubernetes.io/metadata.name: NAMESPACE}}
     resourceRules: [{apiGroups: [''], apiVersions: [v1], operations: [CONNECT], resources: [pods/exec]}]
   validations: [{expression: \"object.command[0] != 'rm'\", message: 'nothing is removed here'}]
 ---
 apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicyBinding
-metadata: {name: no-rm}
-spec: {policyName: no-rm, validationActions: [Deny]}
-",
-        )
-        .await?;
+metadata: {name: NAMESPACE-no-rm}
+spec: {policyName: NAMESPACE-no-rm, validationActions: [Deny]}
+";
+    cluster.apply(&policy.replace("NAMESPACE", cluster.namespace())).await?;
     for program in versions(&program)? {
         eventually("the policy to be accepted", || async {
             let output = cluster.run_raw(&program, &["exec", "toolbox", "--", "rm", "/data/x"]).await?;
@@ -350,13 +337,12 @@ spec: {policyName: no-rm, validationActions: [Deny]}
         .await?;
         ensure!(cluster.run(&program, &["exec", "toolbox", "--", "echo", "in"]).await? == "in\n");
     }
-    cluster.stop().await;
     Ok(())
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn probes_and_hooks_execute_commands() -> Result<()> {
-    let cluster = Cluster::start().await?;
+    let cluster = Cluster::shared();
     cluster
         .apply(
             "apiVersion: v1
@@ -404,6 +390,7 @@ spec:
         pods.logs("hooked", &LogParams { container: Some("c".into()), ..Default::default() }).await
     {
         last = log;
+        tokio::time::sleep(Duration::from_millis(50)).await;
     }
     // The hook told the container to stop, and the hook's sleep ended with the container.
     ensure!(last.is_empty() || last == "asked to stop\n", "{last}");
@@ -417,6 +404,5 @@ spec:
         "the hook delayed pod deletion: {:?}",
         started_at.elapsed()
     );
-    cluster.stop().await;
     Ok(())
 }

@@ -32,13 +32,13 @@ pub(crate) async fn wait_for_fields(
     .await
 }
 
-/// Like `wait_for_fields`, for a pod in the `default` namespace.
+/// Like `wait_for_fields`, for a pod in the test's namespace.
 pub(crate) async fn wait_for_pod_fields(
     cluster: &Cluster,
     name: &str,
     values: &[(&str, Value)],
 ) -> Result<Value> {
-    wait_for_fields(cluster, &format!("/api/v1/namespaces/default/pods/{name}"), values).await
+    wait_for_fields(cluster, &format!("/api/v1/namespaces/{}/pods/{name}", cluster.namespace()), values).await
 }
 
 fn staged(name: &str, stages: &str, also: &str) -> String {
@@ -52,7 +52,7 @@ spec:
     )
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn workloads_spread_and_run_without_disk_files() -> Result<()> {
     let spec = "nodes: [{weight: 3}, {capacity: {cpu: 2, example.com/gpu: 1}, taints: [{key: gpu, effect: NoSchedule}]}]";
     let cluster = Cluster::start().agents(0).fake_nodes(12, spec).await?;
@@ -127,11 +127,10 @@ spec:
     })
     .await?;
     ensure!(!cluster.data_dir().join("fake-1").exists());
-    cluster.stop().await;
     Ok(())
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn containers_follow_configured_stages() -> Result<()> {
     let spec = "stages: [{selector: {matchLabels: {app: missing}}, pullError: no such image}]";
     let cluster = Cluster::start().agents(0).fake_nodes(1, spec).await?;
@@ -168,7 +167,6 @@ async fn containers_follow_configured_stages() -> Result<()> {
         (&*at("lastState/terminated/reason"), json!("OOMKilled")),
     ];
     wait_for_pod_fields(&cluster, "leaky", &again).await?;
-    cluster.stop().await;
     Ok(())
 }
 
@@ -187,7 +185,7 @@ spec:
   volumes: [{name: data, persistentVolumeClaim: {claimName: data}}]
 ";
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn claims_bind_and_run_once_pods_complete() -> Result<()> {
     let cluster = Cluster::start().agents(0).fake_nodes(2, "{}").await?;
     cluster.apply(CLAIM_AND_TEST_POD).await?;
@@ -205,7 +203,6 @@ async fn claims_bind_and_run_once_pods_complete() -> Result<()> {
         Ok(())
     })
     .await?;
-    cluster.stop().await;
     Ok(())
 }
 
@@ -219,7 +216,7 @@ spec:
   containers: [{name: main, image: pytorch, resources: {limits: {cpu: 90, example.com/gpu: 1}}}]
 ";
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn nodes_with_the_kwok_annotation_are_simulated_until_deleted() -> Result<()> {
     let cluster = Cluster::start().agents(0).await?;
     let nodes = Api::<Node>::all(cluster.client());
@@ -261,6 +258,5 @@ async fn nodes_with_the_kwok_annotation_are_simulated_until_deleted() -> Result<
     .await?;
     nodes.create(&Default::default(), &node).await?;
     wait_for_fields(&cluster, path, &alive).await?;
-    cluster.stop().await;
     Ok(())
 }

@@ -18,7 +18,7 @@ fn only(resource: &str) -> RequestMatch {
     RequestMatch { resources: vec![resource.to_owned()], ..RequestMatch::default() }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn killed_node_stops_guests_and_recovers() -> Result<()> {
     let cluster = Cluster::start().fake_nodes(1, "{}").await?;
     let pod = "apiVersion: v1
@@ -61,11 +61,10 @@ spec:
     eventually("the pod to respond again", response).await?;
     let unknown = controls.inject(Fault::NodeDown("node-9".to_owned())).await;
     ensure!(unknown.is_err_and(|error| error.to_string().contains("does not run in the cluster process")));
-    cluster.stop().await;
     Ok(())
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn injected_faults_exempt_internal_requests() -> Result<()> {
     let cluster = Cluster::start().agents(0).await?;
     let controls = cluster.controls();
@@ -103,11 +102,10 @@ async fn injected_faults_exempt_internal_requests() -> Result<()> {
     controls.clear_faults().await?;
     list.await?;
     ensure!(controls.faults().await? == ActiveFaults::default());
-    cluster.stop().await;
     Ok(())
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn a_watch_ends_with_410_and_a_webhook_hangs() -> Result<()> {
     let cluster = Cluster::start().agents(0).await?;
     let controls = cluster.controls();
@@ -145,26 +143,23 @@ webhooks:
     refused("context deadline exceeded").await?;
     controls.clear_faults().await?;
     refused("not found").await?;
-    cluster.stop().await;
     Ok(())
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn persistent_cluster_has_no_test_controls() -> Result<()> {
-    let dir = tempfile::tempdir()?;
-    let cluster = Cluster::start().agents(0).data_dir(&dir.path().join("data")).await?;
+    let cluster = Cluster::start().agents(0).persistent().await?;
     let controls = cluster.controls();
     for refused in [
         controls.inject(Fault::Webhook("any".to_owned())).await.err(),
         controls.advance_clock(Duration::from_secs(1)).await.err(),
         controls.reset_namespace("default").await.err(),
-        controls.snapshot(&dir.path().join("snapshot")).await.err(),
+        controls.snapshot(&cluster.path("snapshot")).await.err(),
     ] {
         ensure!(
             refused.as_ref().is_some_and(|error| error.to_string().contains("--ephemeral")),
             "{refused:?}"
         );
     }
-    cluster.stop().await;
     Ok(())
 }

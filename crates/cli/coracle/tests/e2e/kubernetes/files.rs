@@ -1,17 +1,15 @@
 //! Container file writes: on top of the image, to memory, and copied in from outside.
 
 use anyhow::{Result, ensure};
-use coracle_images::{Puller, Store};
 use coracle_test_support::tool;
 use serde_json::json;
 
 use crate::harness::Cluster;
 use crate::kubernetes::registry::{Archive, CONFIG, LAYER, tar};
 
-const IMAGE: &str = "example.test/app:v1";
-
-/// A cluster whose images are the samples and one with files.
-async fn cluster(dir: &std::path::Path) -> Result<Cluster> {
+/// Loads an image with files, and returns its name.
+fn load_image(cluster: &Cluster) -> Result<String> {
+    let image = format!("example.test/{}:v1", cluster.unique_name("app"));
     let files = [
         (
             "bin/toolbox.wasm".to_owned(),
@@ -23,19 +21,17 @@ async fn cluster(dir: &std::path::Path) -> Result<Cluster> {
     let entrypoint = json!({"Entrypoint": ["toolbox", "sleep", "infinity"], "WorkingDir": "/srv/app"});
     let config = json!({"os": "wasip1", "architecture": "wasm", "config": entrypoint});
     let mut archive = Archive::new();
-    archive.image(IMAGE, (CONFIG, &config), &[(LAYER, tar(&files)?)]);
-    archive.write(&dir.join("app.tar"))?;
-    let data = dir.join("data");
-    let store = Store::open(Some(&data.join("images")))?;
-    Puller::from(store).load_archive(&dir.join("app.tar"), None).await?;
-    Cluster::start().data_dir(&data).await
+    archive.image(&image, (CONFIG, &config), &[(LAYER, tar(&files)?)]);
+    archive.write(&cluster.path("app.tar"))?;
+    cluster.load_archive(&cluster.path("app.tar"))?;
+    Ok(image)
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn root_filesystem_overlays_image() -> Result<()> {
     let Some(kubectl) = tool("kubectl") else { return Ok(()) };
-    let dir = tempfile::tempdir()?;
-    let cluster = cluster(dir.path()).await?;
+    let cluster = Cluster::shared();
+    let image = load_image(&cluster)?;
     cluster
         .apply(&format!(
             "apiVersion: v1
@@ -49,13 +45,13 @@ metadata: {{name: one}}
 spec:
   containers:
   - name: c
-    image: {IMAGE}
+    image: {image}
     resources: {{limits: {{ephemeral-storage: 1Mi}}}}
     volumeMounts:
     - {{name: conf, mountPath: /etc/app/extra, subPath: extra}}
     - {{name: cache, mountPath: /cache}}
   - name: d
-    image: {IMAGE}
+    image: {image}
     securityContext: {{readOnlyRootFilesystem: true}}
     volumeMounts: [{{name: cache, mountPath: /cache}}]
   volumes:
@@ -64,7 +60,7 @@ spec:
 "
         ))
         .await?;
-    cluster.ready_pod("default", "one").await?;
+    cluster.ready_pod(cluster.namespace(), "one").await?;
     let sh = async |container: &str, script: &str| {
         let args = ["exec", "one", "-c", container, "--", "sh", "-c", script];
         let output = cluster.run_raw(&kubectl, &args).await?;
@@ -92,22 +88,20 @@ spec:
     sh("c", "seq 300000 > /tmp/y").await?;
     let message = cluster.event("one", "Evicted").await?;
     ensure!(message.contains("exceeds the total limit of containers 1Mi"), "{message}");
-    cluster.stop().await;
     Ok(())
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn files_are_copied_into_a_container_without_a_volume() -> Result<()> {
     let Some(kubectl) = tool("kubectl") else { return Ok(()) };
-    let cluster = Cluster::start().await?;
+    let cluster = Cluster::shared();
     cluster
         .apply(
             "{apiVersion: v1, kind: Pod, metadata: {name: plain}, spec: {containers: [{name: c, image: busybox, command: [sleep, infinity]}]}}",
         )
         .await?;
-    cluster.ready_pod("default", "plain").await?;
-    let dir = tempfile::tempdir()?;
-    let path = |name: &str| dir.path().join(name).display().to_string();
+    cluster.ready_pod(cluster.namespace(), "plain").await?;
+    let path = |name: &str| cluster.path(name).display().to_string();
     std::fs::create_dir_all(path("there/deep"))?;
     std::fs::write(path("there/deep/file"), "content")?;
     cluster.run(&kubectl, &["cp", &path("there"), "plain:/opt"]).await?;
@@ -117,6 +111,5 @@ async fn files_are_copied_into_a_container_without_a_volume() -> Result<()> {
     ensure!(listed == "contentcontent", "{listed}");
     cluster.run(&kubectl, &["cp", "plain:/opt", &path("back")]).await?;
     ensure!(std::fs::read_to_string(path("back/deep/file"))? == "content");
-    cluster.stop().await;
     Ok(())
 }

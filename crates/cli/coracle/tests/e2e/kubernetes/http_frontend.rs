@@ -24,9 +24,9 @@ async fn send(cluster: &Cluster, method: &str, path: &str) -> Result<(StatusCode
     Ok((parts.status, parts.headers, body))
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn head_responses_have_no_body() -> Result<()> {
-    let cluster = Cluster::start().agents(0).await?;
+    let cluster = Cluster::shared();
     for path in ["/healthz", "/version", "/apis", "/openapi/v2", "/nowhere", "/api/v1/namespaces/default"] {
         let (status, headers, body) = send(&cluster, "HEAD", path).await?;
         ensure!(body.is_empty(), "{path}: {status} with {} bytes", body.len());
@@ -37,17 +37,19 @@ async fn head_responses_have_no_body() -> Result<()> {
     let (_, _, body) = send(&cluster, "GET", "/healthz").await?;
     let (_, head, _) = send(&cluster, "HEAD", "/healthz").await?;
     ensure!(head["content-length"].to_str()? == body.len().to_string(), "{head:?}");
-    cluster.stop().await;
     Ok(())
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn proxy_root_redirects_to_trailing_slash() -> Result<()> {
-    let cluster = Cluster::start().agents(1).await?;
+    let cluster = Cluster::shared();
     cluster.apply(WEB).await?;
-    cluster.ready_pod("default", "web").await?;
-    let pod = "/api/v1/namespaces/default/pods/web:8080/proxy";
-    for proxy in [pod, "/api/v1/nodes/node-1/proxy", "/api/v1/namespaces/default/services/kubernetes/proxy"] {
+    cluster.ready_pod(cluster.namespace(), "web").await?;
+    let pods = format!("/api/v1/namespaces/{}/pods", cluster.namespace());
+    let pod = format!("{pods}/web:8080/proxy");
+    for proxy in
+        [pod.as_str(), "/api/v1/nodes/node-1/proxy", "/api/v1/namespaces/default/services/kubernetes/proxy"]
+    {
         let (status, headers, _) = send(&cluster, "GET", &format!("{proxy}?a=b")).await?;
         ensure!(status == StatusCode::MOVED_PERMANENTLY, "{proxy}: {status}");
         ensure!(headers["location"] == format!("{proxy}/?a=b"), "{headers:?}");
@@ -58,8 +60,7 @@ async fn proxy_root_redirects_to_trailing_slash() -> Result<()> {
         Ok(())
     })
     .await?;
-    let (status, ..) = send(&cluster, "GET", "/api/v1/namespaces/default/pods/nobody/proxy").await?;
+    let (status, ..) = send(&cluster, "GET", &format!("{pods}/nobody/proxy")).await?;
     ensure!(status == StatusCode::NOT_FOUND, "{status}");
-    cluster.stop().await;
     Ok(())
 }

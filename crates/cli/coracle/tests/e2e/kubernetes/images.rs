@@ -10,16 +10,7 @@ use crate::harness::Cluster;
 
 const CLI: &[u8] = include_bytes!(concat!(env!("CORACLE_ROOT"), "wasm-samples/prebuilt/cli.wasm"));
 
-/// `(module (import "alien" "beam" (func)) (func (export "_start")))`, assembled by hand from
-/// the binary format of the WebAssembly core specification.
-const ALIEN: &[u8] = &[
-    0, b'a', b's', b'm', 1, 0, 0, 0, // magic, version
-    1, 4, 1, 0x60, 0, 0, // one type: () -> ()
-    2, 14, 1, 5, b'a', b'l', b'i', b'e', b'n', 4, b'b', b'e', b'a', b'm', 0, 0, // import
-    3, 2, 1, 0, // one function of type 0
-    7, 10, 1, 6, b'_', b's', b't', b'a', b'r', b't', 0, 1, // export
-    10, 4, 1, 2, 0, 0x0b, // its empty body
-];
+const ALIEN: &str = r#"(module (import "alien" "beam" (func)) (func (export "_start")))"#;
 
 fn pod(name: &str, image: &str) -> String {
     format!(
@@ -33,11 +24,12 @@ spec:
     )
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn a_loaded_image_runs_without_a_pull_even_as_latest() -> Result<()> {
-    let cluster = Cluster::start().await?;
-    cluster.load_image(CLI, "mine/tool:latest")?;
-    cluster.apply(&pod("mine", "mine/tool:latest")).await?;
+    let cluster = Cluster::shared();
+    let image = format!("{}/tool:latest", cluster.unique_name("mine"));
+    cluster.load_image(CLI, &image)?;
+    cluster.apply(&pod("mine", &image)).await?;
     let pods: Api<Pod> = Api::default_namespaced(cluster.client());
     eventually("the loaded image to run", || async {
         let log = pods.logs("mine", &LogParams::default()).await?;
@@ -45,15 +37,15 @@ async fn a_loaded_image_runs_without_a_pull_even_as_latest() -> Result<()> {
         Ok(())
     })
     .await?;
-    cluster.stop().await;
     Ok(())
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn rejects_and_reports_unsupported_imports() -> Result<()> {
-    let cluster = Cluster::start().await?;
-    cluster.load_image(ALIEN, "alien:v1")?;
-    cluster.apply(&pod("alien", "alien:v1")).await?;
+    let cluster = Cluster::shared();
+    let image = cluster.unique_name("alien") + ":v1";
+    cluster.load_image(&wat::parse_str(ALIEN)?, &image)?;
+    cluster.apply(&pod("alien", &image)).await?;
     let pods: Api<Pod> = Api::default_namespaced(cluster.client());
     let message = eventually("the container to be rejected", || async {
         let pod = pods.get("alien").await?;
@@ -76,15 +68,13 @@ async fn rejects_and_reports_unsupported_imports() -> Result<()> {
         Ok(())
     })
     .await?;
-    cluster.stop().await;
     Ok(())
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn rejects_invalid_wasm() -> Result<()> {
-    let cluster = Cluster::start().await?;
-    let refused = cluster.load_image(b"\x7fELF and so on", "elf:v1");
+    let cluster = Cluster::shared();
+    let refused = cluster.load_image(b"\x7fELF and so on", &(cluster.unique_name("elf") + ":v1"));
     ensure!(refused.is_err(), "a non-WebAssembly file was accepted");
-    cluster.stop().await;
     Ok(())
 }

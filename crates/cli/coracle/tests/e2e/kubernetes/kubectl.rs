@@ -31,7 +31,7 @@ async fn kubectl(cluster: &Cluster, program: &Path, line: &str) -> Result<String
     cluster.run(program, &arguments).await
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn deploys_scales_and_rolls_back() -> Result<()> {
     let Some(program) = tool("kubectl") else { return Ok(()) };
     let cluster = Cluster::start().await?;
@@ -101,11 +101,10 @@ async fn deploys_scales_and_rolls_back() -> Result<()> {
         Ok(())
     })
     .await?;
-    cluster.stop().await;
     Ok(())
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn errors_match_kubernetes() -> Result<()> {
     let Some(program) = tool("kubectl") else { return Ok(()) };
     let cluster = Cluster::start().agents(0).await?;
@@ -134,14 +133,13 @@ async fn errors_match_kubernetes() -> Result<()> {
         let messages = String::from_utf8_lossy(&output.stderr);
         ensure!(!output.status.success() && messages.contains(wanted), "{text}: {messages}");
     }
-    cluster.stop().await;
     Ok(())
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn logs_follow_a_running_container() -> Result<()> {
     let Some(program) = tool("kubectl") else { return Ok(()) };
-    let cluster = Cluster::start().await?;
+    let cluster = Cluster::shared();
     cluster
         .apply(
             "apiVersion: v1
@@ -158,7 +156,7 @@ spec:
 ",
         )
         .await?;
-    cluster.ready_pod("default", "talker").await?;
+    cluster.ready_pod(cluster.namespace(), "talker").await?;
 
     let mut follower = tokio::process::Command::new(&program)
         .args(["logs", "-f", "talker"])
@@ -183,7 +181,6 @@ spec:
     output.read_to_string(&mut all).await?;
     ensure!(all == "first\nlast\n", "{all:?}");
     ensure!(follower.wait().await?.success());
-    cluster.stop().await;
     Ok(())
 }
 
@@ -286,7 +283,7 @@ async fn session(cluster: &Cluster, program: &Path, namespace: &str) -> Result<(
     Ok(())
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn a_long_session_with_every_version() -> Result<()> {
     let Some(program) = tool("kubectl") else { return Ok(()) };
     let programs = versions(&program)?;
@@ -296,6 +293,5 @@ async fn a_long_session_with_every_version() -> Result<()> {
         async move { session(cluster, program, &format!("shop-{i}")).await }
     });
     futures::future::try_join_all(sessions).await?;
-    cluster.stop().await;
     Ok(())
 }

@@ -55,9 +55,9 @@ async fn waiting(cluster: &Cluster, name: &str, reason: &str) -> Result<String> 
     .await
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn arguments_environment_and_files_reach_the_guest() -> Result<()> {
-    let cluster = Cluster::start().await?;
+    let cluster = Cluster::shared();
     cluster
         .apply(
             "apiVersion: v1
@@ -109,26 +109,24 @@ stringData: {token: s3cret}
         ensure!(log.contains(wanted), "{wanted:?} is not in:\n{log}");
     }
     ensure!(!log.contains("CARGO") && !log.contains("PATH=/"), "the host's environment leaked:\n{log}");
-    cluster.stop().await;
     Ok(())
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn a_service_account_token_is_mounted_and_works() -> Result<()> {
-    let cluster = Cluster::start().await?;
+    let cluster = Cluster::shared();
     let args = "'cat:/var/run/secrets/kubernetes.io/serviceaccount/token'";
     cluster.apply(&cli("tok", args, "")).await?;
     ensure!(wait_for_exit(&cluster, "tok").await?.0 == 0);
     let pods: Api<Pod> = Api::default_namespaced(cluster.client());
     let token = pods.logs("tok", &LogParams::default()).await?;
     ensure!(token.trim().split('.').count() == 3, "{token}");
-    cluster.stop().await;
     Ok(())
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn termination_reasons_match_kubernetes() -> Result<()> {
-    let cluster = Cluster::start().await?;
+    let cluster = Cluster::shared();
     cluster.apply(&cli("ok", "'exit:0'", "")).await?;
     cluster.apply(&cli("err", "'exit:3'", "")).await?;
     ensure!(wait_for_exit(&cluster, "ok").await? == (0, "Completed".into(), String::new()));
@@ -157,13 +155,12 @@ async fn termination_reasons_match_kubernetes() -> Result<()> {
         let address = pods.get(name).await?.status.and_then(|status| status.pod_ip);
         ensure!(address.is_some(), "{name} exited without a pod IP");
     }
-    cluster.stop().await;
     Ok(())
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn reports_termination_message() -> Result<()> {
-    let cluster = Cluster::start().await?;
+    let cluster = Cluster::shared();
     for (name, command, expected) in [
         ("says", "echo -n done > /dev/termination-log; echo more", (0, "done")),
         ("fails", "echo it broke; exit 3", (3, "it broke\n")),
@@ -186,13 +183,12 @@ spec:
         let (code, _, message) = wait_for_exit(&cluster, name).await?;
         ensure!((code, message.as_str()) == expected, "{code} {message}");
     }
-    cluster.stop().await;
     Ok(())
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn a_crashing_container_is_restarted_with_back_off() -> Result<()> {
-    let cluster = Cluster::start().await?;
+    let cluster = Cluster::shared();
     let pod = cli("loop", "'echo:once more', 'exit:1'", "")
         .replace("restartPolicy: Never", "restartPolicy: Always");
     cluster.apply(&pod).await?;
@@ -205,11 +201,10 @@ async fn a_crashing_container_is_restarted_with_back_off() -> Result<()> {
     ensure!(last == Some(1) && status.restart_count >= 1, "{status:?}");
     let previous = pods.logs("loop", &LogParams { previous: true, ..LogParams::default() }).await?;
     ensure!(previous.contains("once more"), "{previous}");
-    cluster.stop().await;
     Ok(())
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn kills_spinning_guest_without_affecting_others() -> Result<()> {
     let cluster = Cluster::start().await?;
     let spin = cli("spin", "", "  terminationGracePeriodSeconds: 1\n").replace("samples/cli", "samples/spin");
@@ -224,13 +219,12 @@ async fn kills_spinning_guest_without_affecting_others() -> Result<()> {
         Ok(())
     })
     .await?;
-    cluster.stop().await;
     Ok(())
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn probes_gate_readiness_and_restart_unhealthy_containers() -> Result<()> {
-    let cluster = Cluster::start().await?;
+    let cluster = Cluster::shared();
     cluster
         .apply(
             "apiVersion: v1
@@ -257,13 +251,12 @@ spec:
     let events: Api<Event> = Api::default_namespaced(cluster.client());
     let seen = events.list(&ListParams::default()).await?;
     ensure!(seen.items.iter().any(|e| e.reason.as_deref() == Some("Unhealthy")));
-    cluster.stop().await;
     Ok(())
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn init_containers_run_first() -> Result<()> {
-    let cluster = Cluster::start().await?;
+    let cluster = Cluster::shared();
     cluster
         .apply(
             "apiVersion: v1
@@ -282,7 +275,6 @@ spec:
     ensure!(wait_for_exit(&cluster, "staged").await?.0 == 0);
     let pods: Api<Pod> = Api::default_namespaced(cluster.client());
     ensure!(pods.logs("staged", &LogParams::default()).await?.contains("prepared"));
-    cluster.stop().await;
     Ok(())
 }
 
@@ -308,9 +300,9 @@ spec:
   volumes: [{name: data, emptyDir: {}}]
 ";
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn an_exit_code_restarts_all_containers_in_place() -> Result<()> {
-    let cluster = Cluster::start().await?;
+    let cluster = Cluster::shared();
     cluster.apply(RESTARTING).await?;
     let pods: Api<Pod> = Api::default_namespaced(cluster.client());
     eventually("all containers to run again", || async {
@@ -329,13 +321,12 @@ async fn an_exit_code_restarts_all_containers_in_place() -> Result<()> {
         Ok(())
     })
     .await?;
-    cluster.stop().await;
     Ok(())
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn reports_missing_pod_dependencies() -> Result<()> {
-    let cluster = Cluster::start().await?;
+    let cluster = Cluster::shared();
     let missing_map = "    env:\n    - {name: X, valueFrom: {configMapKeyRef: {name: nowhere, key: k}}}\n";
     cluster.apply(&cli("nomap", "'exit:0'", missing_map)).await?;
     let message = waiting(&cluster, "nomap", "CreateContainerConfigError").await?;
@@ -353,11 +344,10 @@ async fn reports_missing_pod_dependencies() -> Result<()> {
         Ok(())
     })
     .await?;
-    cluster.stop().await;
     Ok(())
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn rejects_pod_bound_to_full_node() -> Result<()> {
     let cluster = Cluster::start().await?;
     let pod = |name: &str, cpu: &str| {
@@ -377,6 +367,5 @@ async fn rejects_pod_bound_to_full_node() -> Result<()> {
         Ok(())
     })
     .await?;
-    cluster.stop().await;
     Ok(())
 }

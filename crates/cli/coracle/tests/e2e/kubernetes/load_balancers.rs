@@ -51,7 +51,7 @@ async fn wait_for_response(cluster: &Cluster, address: Ipv4Addr, expected: bool)
     .await
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn the_nodes_serve_a_port_for_one_service_at_a_time() -> Result<()> {
     let cluster = Cluster::start().agents(2).await?;
     let nodes = [cluster.node_ip(0), cluster.node_ip(1)];
@@ -74,21 +74,19 @@ async fn the_nodes_serve_a_port_for_one_service_at_a_time() -> Result<()> {
     wait_for_response(&cluster, nodes[0], true).await?;
     wait_for_response(&cluster, nodes[1], false).await?;
     has_addresses(&cluster, "foreign", &[]).await?;
-    cluster.stop().await;
     Ok(())
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn reports_port_used_by_another_process() -> Result<()> {
     let cluster = Cluster::start().await?;
     let _taken = TcpListener::bind((cluster.node_ip(0), PORT)).await?;
     cluster.apply(&service("web", "")).await?;
     ensure!(cluster.event("web", "LoadBalancerPortUnavailable").await?.contains("in use"));
-    cluster.stop().await;
     Ok(())
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn each_service_gets_an_address_of_the_range_for_tcp_and_udp() -> Result<()> {
     // Test nodes use addresses below 127.255.0.0.
     let address = |last| Ipv4Addr::new(127, 255, std::process::id().to_le_bytes()[0], last);
@@ -124,6 +122,5 @@ spec: {type: LoadBalancer, selector: {app: echo}, ports: [{port: 5300, protocol:
             .context("no datagram received")
     })
     .await?;
-    cluster.stop().await;
     Ok(())
 }

@@ -25,7 +25,7 @@ spec:
   ports: [{port: 80, targetPort: 8080}]
 ";
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn service_is_reachable_from_either_node() -> Result<()> {
     let cluster = Cluster::start().agents(2).await?;
     cluster.apply(WEB).await?;
@@ -40,15 +40,14 @@ async fn service_is_reachable_from_either_node() -> Result<()> {
         .await?;
         ensure!(body.contains("web"), "{body}");
     }
-    cluster.stop().await;
     Ok(())
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn selectorless_service_routes_to_its_endpoints() -> Result<()> {
-    let cluster = Cluster::start().agents(1).await?;
+    let cluster = Cluster::shared();
     cluster.apply(WEB).await?;
-    cluster.ready_pod("default", "web").await?;
+    cluster.ready_pod(cluster.namespace(), "web").await?;
     let pods: Api<Pod> = Api::default_namespaced(cluster.client());
     let ip = pods.get("web").await?.status.and_then(|status| status.pod_ip).context("no address")?;
     cluster
@@ -65,7 +64,7 @@ subsets: [{{addresses: [{{ip: {ip}}}], ports: [{{port: 8080}}]}}]
 "
         ))
         .await?;
-    let port = cluster.node_port("default", "kept").await?;
+    let port = cluster.node_port(cluster.namespace(), "kept").await?;
     let body = eventually("the endpoint to respond", || async {
         let (code, body) = cluster.http_get(cluster.node_ip(0), port, "/").await?;
         ensure!(code == 200);
@@ -73,31 +72,30 @@ subsets: [{{addresses: [{{ip: {ip}}}], ports: [{{port: 8080}}]}}]
     })
     .await?;
     ensure!(body.contains("web"), "{body}");
-    cluster.stop().await;
     Ok(())
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn api_server_proxies_to_pods_and_services() -> Result<()> {
-    let cluster = Cluster::start().agents(1).await?;
+    let cluster = Cluster::shared();
+    let namespace = cluster.namespace();
     cluster.apply(WEB).await?;
-    cluster.ready_pod("default", "web").await?;
+    cluster.ready_pod(namespace, "web").await?;
     for target in ["pods/web:8080", "pods/web", "services/web:80", "services/http:web:"] {
-        let path = format!("/api/v1/namespaces/default/{target}/proxy/some/where?x=1");
+        let path = format!("/api/v1/namespaces/{namespace}/{target}/proxy/some/where?x=1");
         let body = eventually(&format!("{target} to respond"), || async {
             Ok(cluster.client().request_text(http::Request::get(&path).body(Vec::new())?).await?)
         })
         .await?;
         ensure!(body.contains("web"), "{target}: {body}");
     }
-    let no_endpoints = "/api/v1/namespaces/default/services/none/proxy/";
+    let no_endpoints = format!("/api/v1/namespaces/{namespace}/services/none/proxy/");
     let refused = cluster.client().request_text(http::Request::get(no_endpoints).body(Vec::new())?).await;
     ensure!(refused.is_err_and(|error| error.to_string().contains("not found")));
-    cluster.stop().await;
     Ok(())
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn a_guest_calls_a_service_by_name_from_every_node() -> Result<()> {
     let cluster = Cluster::start().agents(2).await?;
     // An external IP routes to the Service too.
@@ -143,7 +141,6 @@ spec:
         let (code, body) = cluster.http_get(cluster.node_ip(0), port, outside).await?;
         ensure!(code == 200 && body.contains("web"), "{code} {body}");
     }
-    cluster.stop().await;
     Ok(())
 }
 
@@ -172,11 +169,11 @@ spec:
       done
 "#;
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn guest_sends_raw_dns_queries() -> Result<()> {
-    let cluster = Cluster::start().await?;
+    let cluster = Cluster::shared();
     cluster.apply(DNS_CLIENT).await?;
-    cluster.ready_pod("default", "asker").await?;
+    cluster.ready_pod(cluster.namespace(), "asker").await?;
     let pods: Api<Pod> = Api::default_namespaced(cluster.client());
     let log = eventually("the responses", || async {
         let log = pods.logs("asker", &LogParams::default()).await?;
@@ -187,13 +184,12 @@ async fn guest_sends_raw_dns_queries() -> Result<()> {
     })
     .await?;
     ensure!(log.contains("\nnameserver 10.47.0.10\n"), "{log}");
-    cluster.stop().await;
     Ok(())
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn a_guest_serves_raw_tcp() -> Result<()> {
-    let cluster = Cluster::start().await?;
+    let cluster = Cluster::shared();
     cluster
         .apply(
             "apiVersion: v1
@@ -213,8 +209,8 @@ spec:
 ",
         )
         .await?;
-    cluster.ready_pod("default", "echo").await?;
-    let port = cluster.node_port("default", "echo").await?;
+    cluster.ready_pod(cluster.namespace(), "echo").await?;
+    let port = cluster.node_port(cluster.namespace(), "echo").await?;
     let output = eventually("the echo", || async {
         let mut stream = tokio::net::TcpStream::connect((cluster.node_ip(0), port)).await?;
         stream.write_all(b"ahoy\n").await?;
@@ -224,11 +220,10 @@ spec:
     })
     .await?;
     ensure!(&output == b"ahoy\n");
-    cluster.stop().await;
     Ok(())
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn node_port_conflict_emits_event() -> Result<()> {
     let cluster = Cluster::start().await?;
     let taken = tokio::net::TcpListener::bind((cluster.node_ip(0), 30123)).await?;
@@ -245,13 +240,13 @@ async fn node_port_conflict_emits_event() -> Result<()> {
     })
     .await?;
     drop(taken);
-    cluster.stop().await;
     Ok(())
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn service_proxy_cannot_reach_host_loopback() -> Result<()> {
-    let cluster = Cluster::start().agents(1).await?;
+    let cluster = Cluster::shared();
+    let namespace = cluster.namespace();
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await?;
     let port = listener.local_addr()?.port();
     let service = |name: &str, spec: &str| {
@@ -274,7 +269,7 @@ endpoints: [{{addresses: [127.0.0.1], nodeName: {node}, targetRef: {{kind: Pod, 
         cluster.apply(&slice).await?;
     }
     for name in ["named", "literal", "unspecified", "direct", "relayed"] {
-        let path = format!("/api/v1/namespaces/default/services/{name}:{port}/proxy/");
+        let path = format!("/api/v1/namespaces/{namespace}/services/{name}:{port}/proxy/");
         let denied = eventually("the proxy to deny the connection", || async {
             let response = cluster.client().request_text(http::Request::get(&path).body(Vec::new())?).await;
             let error = response.err().context("the request succeeded")?.to_string();
@@ -286,6 +281,5 @@ endpoints: [{{addresses: [127.0.0.1], nodeName: {node}, targetRef: {{kind: Pod, 
         _ = listener.accept() => anyhow::bail!("Service {name} reached the host's loopback"),
         }
     }
-    cluster.stop().await;
     Ok(())
 }

@@ -79,7 +79,7 @@ async fn only(cluster: &Cluster, address: &str, allowed: &[&str]) -> Result<()> 
     Ok(())
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn policies_control_pod_connectivity() -> Result<()> {
     let cluster = Cluster::start().agents(2).await?;
     cluster.apply(WEB).await?;
@@ -94,6 +94,8 @@ spec:
 "
         );
         eventually("the pod to be taken", || cluster.apply(&pod)).await?;
+    }
+    for (name, namespace, _) in CALLERS {
         cluster.ready_pod(namespace, name).await?;
     }
     let web = cluster.ready_pod("default", "web").await?;
@@ -118,6 +120,5 @@ spec:
     only(&cluster, &address, &["friend", "visitor"]).await?;
     policies.delete("stay", &DeleteParams::default()).await?;
     only(&cluster, &address, &["friend", "stranger", "visitor"]).await?;
-    cluster.stop().await;
     Ok(())
 }

@@ -18,7 +18,7 @@ fn ready(node: &Node) -> Option<(String, String)> {
     Some((ready.status.clone(), ready.reason.clone().unwrap_or_default()))
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn readiness_comes_from_current_kubelet() -> Result<()> {
     let dir = tempfile::tempdir()?;
     let data = dir.path().join("data");
@@ -37,7 +37,7 @@ async fn readiness_comes_from_current_kubelet() -> Result<()> {
     Ok(())
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn emits_node_startup_events() -> Result<()> {
     let cluster = Cluster::start().await?;
     for (reason, message) in [
@@ -49,11 +49,10 @@ async fn emits_node_startup_events() -> Result<()> {
         let reported = cluster.event("node-1", reason).await?;
         ensure!(reported == message, "{reason}: {reported}");
     }
-    cluster.stop().await;
     Ok(())
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn deleted_node_reregisters_with_lease() -> Result<()> {
     let cluster = Cluster::start().await?;
     let nodes: Api<Node> = Api::all(cluster.client());
@@ -68,11 +67,10 @@ async fn deleted_node_reregisters_with_lease() -> Result<()> {
         Ok(())
     })
     .await?;
-    cluster.stop().await;
     Ok(())
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn evicts_pods_from_unresponsive_node() -> Result<()> {
     // Keep one Ready node: if all were unreachable, nothing would be evicted.
     let cluster = Cluster::start().await?;
@@ -110,11 +108,10 @@ spec:
         Ok(())
     })
     .await?;
-    cluster.stop().await;
     Ok(())
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn serves_host_port_and_deletes_logs_with_pod() -> Result<()> {
     let cluster = Cluster::start().await?;
     cluster
@@ -144,11 +141,10 @@ spec:
         Ok(())
     })
     .await?;
-    cluster.stop().await;
     Ok(())
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn host_network_requires_node_opt_in() -> Result<()> {
     let pod = |name: &str, also: &str| {
         format!(
@@ -165,14 +161,13 @@ spec:
 "
         )
     };
-    let closed = Cluster::start().await?;
+    let closed = Cluster::shared();
     closed.apply(&pod("refused", "hostNetwork: true")).await?;
     let message = closed.event("refused", "FailedCreatePodSandBox").await?;
     ensure!(message.contains("--allow-host-network"), "{message}");
     closed.apply(&pod("nosy", "hostPID: true")).await?;
     let message = closed.event("nosy", "FailedCreatePodSandBox").await?;
     ensure!(message.contains("host PID namespace"), "{message}");
-    closed.stop().await;
 
     let cluster = Cluster::start().flag("--allow-host-network").await?;
     cluster.apply(&pod("open", "hostNetwork: true")).await?;
@@ -181,6 +176,5 @@ spec:
     let (code, body) = cluster.http_get(cluster.node_ip(0), 18081, "/").await?;
     // The pod has its node's host name.
     ensure!(code == 200 && body.contains("Hello from node-1"), "{code} {body}");
-    cluster.stop().await;
     Ok(())
 }

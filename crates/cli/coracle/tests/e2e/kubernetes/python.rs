@@ -13,22 +13,21 @@ async fn run(script: &str) -> Result<()> {
     let Some(python) = python_client() else { return Ok(()) };
     let cluster = Cluster::start().await?;
     cluster.run(Path::new(&python), &[&format!("{SCRIPTS}/{script}")]).await?;
-    cluster.stop().await;
     Ok(())
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn lists_creates_watches_and_deletes() -> Result<()> {
     run("session.py").await
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn typed_calls_for_every_kind() -> Result<()> {
     run("typed.py").await
 }
 
 /// Sends Helm's requests; the client library makes no difference to the server.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn helm_style_releases() -> Result<()> {
     run("helm.py").await
 }

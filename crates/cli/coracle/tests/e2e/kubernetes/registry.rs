@@ -156,7 +156,7 @@ async fn waits_for(cluster: &Cluster, pod: &str, reason: &str) -> Result<()> {
     .await
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn pulls_from_private_registry_with_pull_secret() -> Result<()> {
     let Some(registry) = DockerRegistry::start().await? else { return Ok(()) };
     let image = registry.image("team/tool:v1");
@@ -210,11 +210,10 @@ async fn pulls_from_private_registry_with_pull_secret() -> Result<()> {
         pod("never", &registry.image("team/other:v1"), "").replace("args:", "imagePullPolicy: Never, args:");
     cluster.apply(&never).await?;
     waits_for(&cluster, "never", "ErrImageNeverPull").await?;
-    cluster.stop().await;
     Ok(())
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn another_registry_cannot_claim_a_cached_private_layer() -> Result<()> {
     let Some(private) = DockerRegistry::start().await? else { return Ok(()) };
     let hostile = DockerRegistry::start().await?.context("docker-registry is not installed")?;
@@ -244,7 +243,6 @@ async fn another_registry_cannot_claim_a_cached_private_layer() -> Result<()> {
     std::fs::write(&layer, CLI)?;
     cluster.apply(&pod("honest", &hostile.image("team/tool:v2"), login)).await?;
     wait_for_log(&cluster, "honest", "from-honest").await?;
-    cluster.stop().await;
     Ok(())
 }
 
@@ -268,7 +266,7 @@ async fn archive_is_loaded_past_a_linux_image() -> Result<()> {
     Ok(())
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn runs_layered_images_and_rejects_linux_images() -> Result<()> {
     let Some(registry) = DockerRegistry::start().await? else { return Ok(()) };
     let dir = tempfile::tempdir()?;
@@ -306,7 +304,7 @@ async fn runs_layered_images_and_rejects_linux_images() -> Result<()> {
     ensure!(root.join("etc/new").exists() && !root.join("etc/old").exists());
     outside.push(&wasm, &wasm, &registry.login(), &Progress::default()).await?;
 
-    let cluster = Cluster::start().await?;
+    let cluster = Cluster::shared();
     create_pull_secret(&cluster, "login", &registry, json!({"username": USER.0, "password": USER.1})).await?;
     let secrets = "imagePullSecrets: [{name: login}]";
     cluster.apply(&pod("files", &wasm, secrets).replace("args: ['echo:from-files']", "env: []")).await?;
@@ -316,12 +314,11 @@ async fn runs_layered_images_and_rejects_linux_images() -> Result<()> {
     cluster.apply(&pod("linux", &linux, secrets)).await?;
     let why = event(&cluster, "linux", "Failed", "linux/amd64").await?;
     ensure!(why.contains("WebAssembly only"), "{why}");
-    cluster.stop().await;
     Ok(())
 }
 
 /// An image volume exposes the image's files, regardless of its platform.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn mounts_image_volume() -> Result<()> {
     let Some(registry) = DockerRegistry::start().await? else { return Ok(()) };
     let data = registry.image("data:v1");
@@ -332,7 +329,7 @@ async fn mounts_image_volume() -> Result<()> {
     archive.image(&data, (CONFIG, &config), &[(LAYER, below), (LAYER, above)]);
     push_raw(&registry, "data", "v1", &archive).await?;
 
-    let cluster = Cluster::start().await?;
+    let cluster = Cluster::shared();
     create_pull_secret(&cluster, "login", &registry, json!({"username": USER.0, "password": USER.1})).await?;
     let pod = |name: &str, image: &str, mount: &str, steps: &[&str]| {
         json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": name}, "spec": {
@@ -352,7 +349,6 @@ async fn mounts_image_volume() -> Result<()> {
     wait_for_log(&cluster, "part", "Read-only").await?;
     cluster.apply(&pod("absent", &registry.image("nobody:v1"), "", &[])).await?;
     event(&cluster, "absent", "Failed", "nobody:v1").await?;
-    cluster.stop().await;
     Ok(())
 }
 
@@ -393,7 +389,7 @@ async fn http(host: &str, method: &str, path: &str, kind: Option<&str>, body: &[
     Ok(response)
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn pulls_are_deduplicated_resumed_and_verified() -> Result<()> {
     let Some(registry) = DockerRegistry::start().await? else { return Ok(()) };
     let image = registry.image("big:v1");
@@ -458,7 +454,7 @@ async fn pulls_are_deduplicated_resumed_and_verified() -> Result<()> {
     Ok(())
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn image_pushed_to_builtin_registry_runs_on_every_node() -> Result<()> {
     let cluster = Cluster::start().agents(2).await?;
     let (own, credentials) = registry_of(&CurrentContext::read(&cluster.kubeconfig())?)?;
@@ -528,11 +524,10 @@ subjects: [{kind: ServiceAccount, name: ci, namespace: team}]
     let elsewhere = "coracle.local/other/new:v1";
     let pushed = account.push_module(HELLO.into(), elsewhere, &login, &Progress::default()).await;
     ensure!(pushed.is_err(), "a role granted access to another namespace");
-    cluster.stop().await;
     Ok(())
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn server_fetches_blobs_from_peer() -> Result<()> {
     let cluster = Cluster::start().servers(2).agents(0).await?;
     let (first, credentials) = registry_of(&CurrentContext::read(&cluster.kubeconfig())?)?;
@@ -546,7 +541,6 @@ async fn server_fetches_blobs_from_peer() -> Result<()> {
     .await?;
     let module = pulled.store().image(&found)?.modules[0].digest;
     ensure!(pulled.store().module(&module)? == CLI);
-    cluster.stop().await;
     Ok(())
 }
 
@@ -554,7 +548,7 @@ async fn server_fetches_blobs_from_peer() -> Result<()> {
 const P256_PREFIX: &[u8] =
     b"\x30\x59\x30\x13\x06\x07\x2a\x86\x48\xce\x3d\x02\x01\x06\x08\x2a\x86\x48\xce\x3d\x03\x01\x07\x03\x42\x00";
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn mirrors_and_signatures_are_configured_by_files() -> Result<()> {
     use ring::signature::{ECDSA_P256_SHA256_ASN1_SIGNING, EcdsaKeyPair, KeyPair as _};
     let Some(registry) = DockerRegistry::start().await? else { return Ok(()) };
@@ -623,7 +617,7 @@ async fn mirrors_and_signatures_are_configured_by_files() -> Result<()> {
     Ok(())
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn collects_unused_images_when_disk_is_full() -> Result<()> {
     let always_full = ["--image-gc-high-threshold=0", "--image-gc-low-threshold=0"];
     let cluster = Cluster::start().flags(&always_full).flag("--minimum-image-ttl-seconds=1").await?;
@@ -663,6 +657,5 @@ async fn collects_unused_images_when_disk_is_full() -> Result<()> {
     })
     .await?;
     ensure!(left("used").await?, "an image in use was removed");
-    cluster.stop().await;
     Ok(())
 }

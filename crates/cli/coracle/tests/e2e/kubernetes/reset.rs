@@ -27,7 +27,7 @@ async fn names(cluster: &Cluster, path: &str) -> Result<Vec<Value>> {
     Ok(list["items"].as_array().into_iter().flatten().map(|item| item["metadata"]["name"].clone()).collect())
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn namespace_reset_preserves_other_namespaces() -> Result<()> {
     let cluster = Cluster::start().agents(0).fake_nodes(1, "{}").await?;
     let around = "apiVersion: apiextensions.k8s.io/v1
@@ -66,6 +66,5 @@ spec:
         let refused = cluster.controls().reset_namespace(namespace).await;
         ensure!(refused.as_ref().is_err_and(|error| error.to_string().contains(why)), "{refused:?}");
     }
-    cluster.stop().await;
     Ok(())
 }

@@ -11,7 +11,7 @@ use crate::harness::Cluster;
 
 const HELLO: &str = include_str!(concat!(env!("CORACLE_ROOT"), "wasm-samples/hello.yaml"));
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn state_survives_cluster_restart() -> Result<()> {
     let dir = tempfile::tempdir()?;
     let data = dir.path().join("data");
@@ -44,6 +44,5 @@ async fn state_survives_cluster_restart() -> Result<()> {
         Ok(())
     })
     .await?;
-    cluster.stop().await;
     Ok(())
 }

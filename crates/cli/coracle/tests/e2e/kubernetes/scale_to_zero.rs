@@ -49,13 +49,13 @@ async fn activation(cluster: &Cluster) -> Result<Option<Activation>> {
 /// Polls the node port. Until the node knows that the Service scales to zero, connections are refused and do
 /// not count as load.
 async fn fetch(cluster: &Cluster) -> Result<String> {
-    let port = cluster.node_port("default", "web").await?;
+    let port = cluster.node_port(cluster.namespace(), "web").await?;
     eventually("a response", || async { Ok(cluster.http_get(cluster.node_ip(0), port, "/").await?.1) }).await
 }
 
 /// Opens a connection and confirms through the wake-up event that the node is holding it.
 async fn hold(cluster: &Cluster, name: &str) -> Result<TcpStream> {
-    let port = cluster.node_port("default", "web").await?;
+    let port = cluster.node_port(cluster.namespace(), "web").await?;
     eventually("a connection to be held", || async {
         let stream = TcpStream::connect((cluster.node_ip(0), port)).await?;
         tokio::select! {
@@ -77,7 +77,7 @@ async fn has_pods(cluster: &Cluster, count: usize) -> Result<()> {
     .await
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn connections_wake_deployment_and_probes_do_not_prevent_idling() -> Result<()> {
     let cluster = Cluster::start().agents(2).await?;
     cluster.apply(&web("Deployment", "")).await?;
@@ -85,7 +85,7 @@ async fn connections_wake_deployment_and_probes_do_not_prevent_idling() -> Resul
     has_pods(&cluster, 0).await?;
     cluster.event("web", "ScaledToZero").await?;
 
-    let port = cluster.node_port("default", "web").await?;
+    let port = cluster.node_port(cluster.namespace(), "web").await?;
     let answers = try_join_all((0..200).map(|_| cluster.http_get(cluster.node_ip(1), port, "/"))).await?;
     ensure!(answers.iter().all(|(code, _)| *code == 200));
     has_pods(&cluster, 0).await?;
@@ -112,13 +112,12 @@ spec:
         activation(&cluster).await?.is_none().then_some(()).context("still present")
     })
     .await?;
-    cluster.stop().await;
     Ok(())
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn stateful_set_scales_with_open_connections() -> Result<()> {
-    let cluster = Cluster::start().await?;
+    let cluster = Cluster::shared();
     let annotations = "scale.coracle.dev/target-concurrency: '2', scale.coracle.dev/max-replicas: '3'";
     cluster.apply(&web("StatefulSet", annotations)).await?;
     let first = hold(&cluster, "web").await?;
@@ -131,13 +130,12 @@ async fn stateful_set_scales_with_open_connections() -> Result<()> {
     has_pods(&cluster, 1).await?;
     drop(first);
     has_pods(&cluster, 0).await?;
-    cluster.stop().await;
     Ok(())
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn workload_with_hpa_wakes_to_min_replicas() -> Result<()> {
-    let cluster = Cluster::start().await?;
+    let cluster = Cluster::shared();
     let autoscaler = "apiVersion: autoscaling/v2
 kind: HorizontalPodAutoscaler
 metadata: {name: web}
@@ -150,13 +148,12 @@ spec: {scaleTargetRef: {apiVersion: apps/v1, kind: ReplicaSet, name: web}, minRe
     has_pods(&cluster, 2).await?;
     drop(connection);
     has_pods(&cluster, 0).await?;
-    cluster.stop().await;
     Ok(())
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn reports_why_activation_failed() -> Result<()> {
-    let cluster = Cluster::start().await?;
+    let cluster = Cluster::shared();
     cluster
         .apply("apiVersion: v1\nkind: ResourceQuota\nmetadata: {name: none}\nspec: {hard: {pods: '0'}}\n")
         .await?;
@@ -166,13 +163,13 @@ async fn reports_why_activation_failed() -> Result<()> {
     ensure!(cluster.event("web", "FailedActivation").await?.contains("quota"));
     let reason = activation(&cluster).await?.and_then(|activation| activation.reason).context("no reason")?;
     ensure!(reason.contains("quota"), "{reason}");
-    cluster.stop().await;
     Ok(())
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn a_custom_resource_is_scaled_by_its_subresource() -> Result<()> {
-    let cluster = Cluster::start().await?;
+    let cluster = Cluster::shared();
+    let group = cluster.unique_host("example.com");
     let definition = "apiVersion: apiextensions.k8s.io/v1
 kind: CustomResourceDefinition
 metadata: {name: sites.example.com}
@@ -193,15 +190,14 @@ kind: Site
 metadata: {name: site, annotations: {scale.coracle.dev/idle-time: 1s, scale.coracle.dev/activation-timeout: 2s}}
 spec: {size: 0, selector: app=web}
 ";
-    cluster.apply(definition).await?;
+    cluster.apply(&definition.replace("example.com", &group)).await?;
     cluster.apply(SERVICE).await?;
-    eventually("the kind to be served", || cluster.apply(site)).await?;
+    cluster.apply_eventually(&site.replace("example.com", &group)).await?;
     // No operator creates pods, so the connection times out and the load drops to zero.
     let _connection = hold(&cluster, "site").await?;
     cluster.event("site", "ScaledToZero").await?;
-    let resource = ApiResource::from_gvk(&GroupVersionKind::gvk("example.com", "v1", "Site"));
+    let resource = ApiResource::from_gvk(&GroupVersionKind::gvk(&group, "v1", "Site"));
     let site = Api::<DynamicObject>::default_namespaced_with(cluster.client(), &resource).get("site").await?;
     ensure!(site.data["spec"]["size"] == 0 && site.metadata.generation == Some(3), "{site:?}");
-    cluster.stop().await;
     Ok(())
 }

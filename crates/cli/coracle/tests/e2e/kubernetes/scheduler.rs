@@ -24,7 +24,7 @@ spec:
     )
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn pods_spread_over_two_nodes() -> Result<()> {
     let cluster = Cluster::start().agents(2).await?;
     for i in 0..6 {
@@ -36,11 +36,10 @@ async fn pods_spread_over_two_nodes() -> Result<()> {
         nodes.insert(ready.spec.unwrap_or_default().node_name);
     }
     ensure!(nodes.len() == 2, "{nodes:?}");
-    cluster.stop().await;
     Ok(())
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn unschedulable_pod_reports_reason_and_is_retried() -> Result<()> {
     let cluster = Cluster::start().await?;
     cluster.apply(&pod("picky", "nodeSelector: {disk: fast}")).await?;
@@ -77,13 +76,12 @@ async fn unschedulable_pod_reports_reason_and_is_retried() -> Result<()> {
         )
         .await?;
     cluster.ready_pod("default", "picky").await?;
-    cluster.stop().await;
     Ok(())
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn device_claims_are_reported_as_unavailable() -> Result<()> {
-    let cluster = Cluster::start().await?;
+    let cluster = Cluster::shared();
     cluster.apply(&pod("claims", "resourceClaims: [{name: gpu, resourceClaimName: gpu}]")).await?;
     let pods: Api<Pod> = Api::default_namespaced(cluster.client());
     eventually("a condition with a remedy", || async {
@@ -97,11 +95,10 @@ async fn device_claims_are_reported_as_unavailable() -> Result<()> {
         Ok(())
     })
     .await?;
-    cluster.stop().await;
     Ok(())
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn scheduler_skips_cordoned_node() -> Result<()> {
     let cluster = Cluster::start().agents(2).await?;
     let nodes: Api<Node> = Api::all(cluster.client());
@@ -124,6 +121,5 @@ async fn scheduler_skips_cordoned_node() -> Result<()> {
         let ready = cluster.ready_pod("default", &format!("p{i}")).await?;
         ensure!(ready.spec.unwrap_or_default().node_name.as_ref() == Some(&names[1]));
     }
-    cluster.stop().await;
     Ok(())
 }

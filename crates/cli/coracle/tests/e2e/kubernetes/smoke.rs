@@ -5,14 +5,18 @@ use coracle_testkit::eventually;
 use k8s_openapi::api::core::v1::Node;
 use kube::Api;
 
+use crate::harness::Cluster;
+
 const HELLO: &str = include_str!(concat!(env!("CORACLE_ROOT"), "wasm-samples/hello.yaml"));
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn sample_responds_on_node_port() -> Result<()> {
     let cluster = Cluster::start().await?;
     cluster.apply(HELLO).await?;
     let port = cluster.node_port("default", "hello").await?;
     ensure!(port == 30080);
+    let deployment = "/apis/apps/v1/namespaces/default/deployments/hello";
+    cluster.until_object(deployment, |hello| hello["status"]["readyReplicas"] == 3).await?;
     let mut pods = std::collections::BTreeSet::new();
     eventually("all three pods to respond", || async {
         let (code, body) = cluster.http_get(cluster.node_ip(0), port, "/greet").await?;
@@ -29,14 +33,14 @@ async fn sample_responds_on_node_port() -> Result<()> {
         }
     }
     ensure!(pods.len() == 3, "answers: {pods:?}");
-    cluster.stop().await;
     Ok(())
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn reapplying_manifest_is_idempotent() -> Result<()> {
-    let cluster = Cluster::start().await?;
-    cluster.apply(HELLO).await?;
+    let cluster = Cluster::shared();
+    let manifest = HELLO.replace("nodePort: 30080", "");
+    cluster.apply(&manifest).await?;
     let api: Api<k8s_openapi::api::apps::v1::Deployment> = Api::default_namespaced(cluster.client());
     let revision = async || {
         let metadata = api.get("hello").await?.metadata;
@@ -46,15 +50,14 @@ async fn reapplying_manifest_is_idempotent() -> Result<()> {
     };
     let before = eventually("the Deployment to have its revision", revision).await?;
     ensure!(before == Some(1), "the controller's writes should not increment the generation: {before:?}");
-    cluster.apply(HELLO).await?;
+    cluster.apply(&manifest).await?;
     ensure!(api.get("hello").await?.metadata.generation == before);
-    cluster.stop().await;
     Ok(())
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn node_registers_accurate_status() -> Result<()> {
-    let cluster = Cluster::start().await?;
+    let cluster = Cluster::shared();
     let nodes: Api<Node> = Api::all(cluster.client());
     let node = nodes.list(&Default::default()).await?.items.remove(0);
     let labels = node.metadata.labels.clone().unwrap_or_default();
@@ -66,11 +69,10 @@ async fn node_registers_accurate_status() -> Result<()> {
     let info = status.node_info.unwrap_or_default();
     ensure!(info.kubelet_version.starts_with("v1.37."), "{info:?}");
     ensure!(node.spec.unwrap_or_default().pod_cidr.is_some());
-    cluster.stop().await;
     Ok(())
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn two_clusters_of_one_machine_do_not_collide() -> Result<()> {
     let (a, b) = tokio::try_join!(Cluster::start().into_future(), Cluster::start().into_future())?;
     a.apply(HELLO).await?;
@@ -83,11 +85,5 @@ async fn two_clusters_of_one_machine_do_not_collide() -> Result<()> {
         })
         .await?;
     }
-    a.stop().await;
-    b.stop().await;
     Ok(())
 }
-
-use std::future::IntoFuture as _;
-
-use crate::harness::Cluster;

@@ -62,7 +62,7 @@ async fn condition(cluster: &Cluster, name: &str, kind: &str, status: &str, reas
     .await
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn spin_apps_run_once_their_definition_is_installed() -> Result<()> {
     let cluster = Cluster::start().await?;
     cluster.apply(&format!("{}\n---\n{}", definition("SpinApp"), definition("SpinAppExecutor"))).await?;
@@ -111,11 +111,10 @@ async fn spin_apps_run_once_their_definition_is_installed() -> Result<()> {
         Ok(())
     })
     .await?;
-    cluster.stop().await;
     Ok(())
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn the_controller_runs_only_without_spin_operator() -> Result<()> {
     let cluster = Cluster::start().await?;
     cluster.apply(&format!("{OPERATOR}---\n{}", definition("SpinApp"))).await?;
@@ -130,6 +129,5 @@ async fn the_controller_runs_only_without_spin_operator() -> Result<()> {
     let webhook = "/apis/admissionregistration.k8s.io/v1/mutatingwebhookconfigurations/spin-operator";
     cluster.client().request_text(Request::delete(webhook).body(Vec::new())?).await?;
     condition(&cluster, "shop", "Available", "True", "MinimumReplicasAvailable").await?;
-    cluster.stop().await;
     Ok(())
 }

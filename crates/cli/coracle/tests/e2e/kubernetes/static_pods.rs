@@ -28,7 +28,7 @@ fn container_id(pod: &Pod) -> Option<String> {
     pod.status.as_ref()?.container_statuses.as_ref()?.first()?.container_id.clone()
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn static_pod_runs_and_is_mirrored() -> Result<()> {
     let dir = tempfile::tempdir()?;
     let file = dir.path().join("web.yaml");
@@ -64,6 +64,5 @@ async fn static_pod_runs_and_is_mirrored() -> Result<()> {
         Ok(())
     })
     .await?;
-    cluster.stop().await;
     Ok(())
 }

@@ -11,22 +11,23 @@ use crate::harness::Cluster;
 use crate::kubernetes::conformance::{create, output, shell};
 
 /// The cases share one cluster, to compile the toolbox only once.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn containers_see_what_they_do_upstream() -> Result<()> {
     let cluster = Cluster::start().flag("--allow-host-network").await?;
-    tokens_belong_to_the_user_and_fs_group(&cluster).await?;
-    sub_paths_belong_to_the_fs_group(&cluster).await?;
-    hostname_override_replaces_the_subdomain(&cluster).await?;
-    host_network_uses_the_node_name(&cluster).await?;
-    terminating_pod_becomes_unready(&cluster).await?;
-    running_init_container_is_resized(&cluster).await?;
-    netstat_lists_listeners(&cluster).await?;
-    nc_sends_from_the_given_port(&cluster).await?;
-    df_shows_memory_volumes(&cluster).await?;
-    ls_shows_inodes(&cluster).await?;
-    debug_capabilities_are_accepted_but_not_granted(&cluster).await?;
-    pods_for_another_os_are_rejected(&cluster).await?;
-    cluster.stop().await;
+    tokio::try_join!(
+        tokens_belong_to_the_user_and_fs_group(&cluster),
+        sub_paths_belong_to_the_fs_group(&cluster),
+        hostname_override_replaces_the_subdomain(&cluster),
+        host_network_uses_the_node_name(&cluster),
+        terminating_pod_becomes_unready(&cluster),
+        running_init_container_is_resized(&cluster),
+        netstat_lists_listeners(&cluster),
+        nc_sends_from_the_given_port(&cluster),
+        df_shows_memory_volumes(&cluster),
+        ls_shows_inodes(&cluster),
+        debug_capabilities_are_accepted_but_not_granted(&cluster),
+        pods_for_another_os_are_rejected(&cluster),
+    )?;
     Ok(())
 }
 

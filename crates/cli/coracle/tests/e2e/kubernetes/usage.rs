@@ -24,7 +24,7 @@ async fn json(cluster: &Cluster, path: &str) -> Result<Value> {
     Ok(serde_json::from_str(&text(cluster, path).await?)?)
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn kubelet_and_api_report_usage() -> Result<()> {
     let cluster = Cluster::start().await?;
     cluster.apply(SPIN).await?;
@@ -66,6 +66,5 @@ async fn kubelet_and_api_report_usage() -> Result<()> {
     ensure!(pods.contains("spin") && pods.contains("CPU(cores)"), "{pods}");
     let nodes = cluster.run(&kubectl, &["top", "nodes"]).await?;
     ensure!(nodes.contains("node-1") && nodes.contains('%'), "{nodes}");
-    cluster.stop().await;
     Ok(())
 }

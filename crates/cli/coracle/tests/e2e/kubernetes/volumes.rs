@@ -66,7 +66,7 @@ where
     .await
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn claim_is_provisioned_survives_restart_and_is_deleted() -> Result<()> {
     let dir = tempfile::tempdir()?;
     let data = dir.path().join("data");
@@ -114,13 +114,12 @@ async fn claim_is_provisioned_survives_restart_and_is_deleted() -> Result<()> {
     wait_for_deletion(&volumes, &name).await?;
     ensure!(!Path::new(&path).exists(), "{path} is still there");
     pods.delete("reader", &DeleteParams::default()).await?;
-    cluster.stop().await;
     Ok(())
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn expands_claim() -> Result<()> {
-    let cluster = Cluster::start().await?;
+    let cluster = Cluster::shared();
     let volume = "persistentVolumeClaim: {claimName: grows}";
     cluster.apply(&format!("{}{}", claim("grows", ""), pod("user", "'write:/data/a=x'", volume))).await?;
     printed(&cluster, "user").await?;
@@ -142,11 +141,10 @@ async fn expands_claim() -> Result<()> {
     let capacity = volumes.get(&name).await?.spec.and_then(|spec| spec.capacity).unwrap_or_default();
     ensure!(capacity["storage"].0 == "2Mi", "{capacity:?}");
     cluster.event("grows", "VolumeResizeSuccessful").await?;
-    cluster.stop().await;
     Ok(())
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn stateful_set_honors_claim_retention_policy() -> Result<()> {
     let cluster = Cluster::start().agents(2).await?;
     let set = "apiVersion: apps/v1
@@ -199,21 +197,19 @@ spec:
         Ok(())
     })
     .await?;
-    cluster.stop().await;
     Ok(())
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn host_path_requires_node_opt_in() -> Result<()> {
     let host = tempfile::tempdir()?;
     std::fs::write(host.path().join("a"), "of the host")?;
     let path = host.path().display();
     let direct = format!("hostPath: {{path: '{path}', type: Directory}}");
-    let closed = Cluster::start().await?;
+    let closed = Cluster::shared();
     closed.apply(&pod("refused", "'cat:/data/a'", &direct)).await?;
     let message = closed.event("refused", "FailedMount").await?;
     ensure!(message.contains("--allow-host-path"), "{message}");
-    closed.stop().await;
 
     let cluster = Cluster::start().flag("--allow-host-path").await?;
     cluster.apply(&pod("direct", "'cat:/data/a'", &direct)).await?;
@@ -242,13 +238,12 @@ spec: {{capacity: {{storage: 5Gi}}, accessModes: [ReadWriteOnce], storageClassNa
     })
     .await?;
     ensure!(host.path().join("a").exists());
-    cluster.stop().await;
     Ok(())
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn ephemeral_volumes_are_limited_and_deleted_with_pod() -> Result<()> {
-    let cluster = Cluster::start().await?;
+    let cluster = Cluster::shared();
     let template = "ephemeral: {volumeClaimTemplate: {spec: {accessModes: [ReadWriteOnce], resources: {requests: {storage: 1Mi}}}}}";
     cluster.apply(&pod("own", "'write:/data/a=x', 'cat:/data/a'", template)).await?;
     ensure!(printed(&cluster, "own").await? == "x");
@@ -281,17 +276,15 @@ async fn ephemeral_volumes_are_limited_and_deleted_with_pod() -> Result<()> {
         Ok(())
     })
     .await?;
-    cluster.stop().await;
     Ok(())
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn control_plane_without_nodes_has_no_storage_class() -> Result<()> {
     let cluster = Cluster::start().agents(0).await?;
     cluster.apply(&claim("c", "")).await?;
     cluster.event("c", "FailedBinding").await?;
     let classes: Api<StorageClass> = Api::all(cluster.client());
     ensure!(classes.list(&ListParams::default()).await?.items.is_empty());
-    cluster.stop().await;
     Ok(())
 }

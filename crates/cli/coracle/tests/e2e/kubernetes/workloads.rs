@@ -50,10 +50,10 @@ async fn kubectl(cluster: &Cluster, program: &Path, line: &str) -> Result<String
     cluster.run(program, &line.split(' ').collect::<Vec<_>>()).await
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn a_stateful_set_rolls_in_order_and_back() -> Result<()> {
     let Some(program) = tool("kubectl") else { return Ok(()) };
-    let cluster = Cluster::start().await?;
+    let cluster = Cluster::shared();
     let run = async |line: &str| kubectl(&cluster, &program, line).await;
     let set = |message: &str| hello("StatefulSet", "  replicas: 3\n  serviceName: web", message);
     cluster.apply(&set("one")).await?;
@@ -77,11 +77,10 @@ async fn a_stateful_set_rolls_in_order_and_back() -> Result<()> {
         Ok(())
     })
     .await?;
-    cluster.stop().await;
     Ok(())
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn a_daemon_set_is_on_every_node_and_rolls_back() -> Result<()> {
     let Some(program) = tool("kubectl") else { return Ok(()) };
     let cluster = Cluster::start().agents(2).await?;
@@ -100,13 +99,12 @@ async fn a_daemon_set_is_on_every_node_and_rolls_back() -> Result<()> {
     run("rollout undo daemonset/web").await?;
     run("rollout status daemonset/web --timeout=60s").await?;
     ensure!(messages(&cluster).await?.iter().filter(|(_, message)| message == "one").count() == 2);
-    cluster.stop().await;
     Ok(())
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn cron_job_creates_jobs_that_complete() -> Result<()> {
-    let cluster = Cluster::start().await?;
+    let cluster = Cluster::shared();
     cluster
         .apply(
             "apiVersion: batch/v1
@@ -141,13 +139,12 @@ spec:
         Ok(())
     })
     .await?;
-    cluster.stop().await;
     Ok(())
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn disruption_budget_limits_evictions() -> Result<()> {
-    let cluster = Cluster::start().await?;
+    let cluster = Cluster::shared();
     cluster.apply(&hello("Deployment", "  replicas: 2", "x")).await?;
     cluster
         .apply(
@@ -187,27 +184,26 @@ spec: {minAvailable: 1, selector: {matchLabels: {app: web}}}
         Ok(())
     })
     .await?;
-    cluster.stop().await;
     Ok(())
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn deletes_running_job_and_its_namespace() -> Result<()> {
-    let cluster = Cluster::start().await?;
-    cluster.apply("apiVersion: v1\nkind: Namespace\nmetadata: {name: work}\n").await?;
-    let pods: Api<Pod> = Api::namespaced(cluster.client(), "work");
+    let cluster = Cluster::shared();
+    let work = cluster.add_namespace("work").await?;
+    let pods: Api<Pod> = Api::namespaced(cluster.client(), &work);
     for name in ["first", "second"] {
         cluster
             .apply(&format!(
                 "apiVersion: batch/v1
 kind: Job
-metadata: {{name: {name}, namespace: work}}
+metadata: {{name: {name}, namespace: {work}}}
 spec:
   template:
     spec:
       restartPolicy: Never
       terminationGracePeriodSeconds: 1
-      containers: [{{name: c, image: 'coracle.local/samples/spin:latest'}}]
+      containers: [{{name: c, image: 'coracle.local/samples/cli:latest', args: ['sleep:3600000']}}]
 "
             ))
             .await?;
@@ -218,7 +214,7 @@ spec:
         })
         .await?;
         if name == "first" {
-            let jobs: Api<Job> = Api::namespaced(cluster.client(), "work");
+            let jobs: Api<Job> = Api::namespaced(cluster.client(), &work);
             jobs.delete(name, &DeleteParams::background()).await?;
             eventually("its pod to be deleted", || async {
                 let left = pods.list(&ListParams::default()).await?.items.len();
@@ -228,43 +224,37 @@ spec:
             .await?;
         }
     }
-    let namespaces: Api<k8s_openapi::api::core::v1::Namespace> = Api::all(cluster.client());
-    namespaces.delete("work", &DeleteParams::default()).await?;
+    let namespaces: Api<Namespace> = Api::all(cluster.client());
+    namespaces.delete(&work, &DeleteParams::default()).await?;
     eventually("the namespace to be deleted", || async {
-        let left = namespaces.get_opt("work").await?;
+        let left = namespaces.get_opt(&work).await?;
         match left {
             None => Ok(()),
             Some(left) => bail!("{}", serde_json::to_string(&left.status)?),
         }
     })
     .await?;
-    cluster.stop().await;
     Ok(())
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn deletes_unused_claims_and_their_namespace() -> Result<()> {
-    let cluster = Cluster::start().agents(0).await?;
-    cluster
-        .apply(
-            "apiVersion: v1
-kind: Namespace
-metadata: {name: claims}
----
-apiVersion: v1
+    let cluster = Cluster::shared();
+    let claims = cluster.add_namespace("claims").await?;
+    let claim = format!(
+        "apiVersion: v1
 kind: PersistentVolumeClaim
-metadata: {name: data, namespace: claims}
-spec: {accessModes: [ReadWriteOnce], resources: {requests: {storage: 1Gi}}}
-",
-        )
-        .await?;
+metadata: {{name: data, namespace: {claims}}}
+spec: {{accessModes: [ReadWriteOnce], resources: {{requests: {{storage: 1Gi}}}}}}
+"
+    );
+    cluster.apply(&claim).await?;
     let namespaces: Api<Namespace> = Api::all(cluster.client());
-    namespaces.delete("claims", &DeleteParams::default()).await?;
+    namespaces.delete(&claims, &DeleteParams::default()).await?;
     eventually("the namespace to be deleted", || async {
-        ensure!(namespaces.get_opt("claims").await?.is_none(), "the object still exists");
+        ensure!(namespaces.get_opt(&claims).await?.is_none(), "the object still exists");
         Ok(())
     })
     .await?;
-    cluster.stop().await;
     Ok(())
 }

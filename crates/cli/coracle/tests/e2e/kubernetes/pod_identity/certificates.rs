@@ -45,7 +45,7 @@ fn check_files(dir: &Path, stub: &[u8], signer: &Signer) -> Result<()> {
     Ok(())
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn pod_starts_with_its_certificate_and_gets_a_new_one_in_time() -> Result<()> {
     let cluster = Cluster::start().await?;
     let signer = Signer::new()?;
@@ -69,13 +69,12 @@ async fn pod_starts_with_its_certificate_and_gets_a_new_one_in_time() -> Result<
         check_files(&dir, &second, &signer)
     })
     .await?;
-    cluster.stop().await;
     Ok(())
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn pod_does_not_start_without_its_certificates() -> Result<()> {
-    let cluster = Cluster::start().await?;
+    let cluster = Cluster::shared();
     let many = (0..17).map(
         |n| json!({"podCertificate": {"signerName": SIGNER, "keyType": "RSA4096", "keyPath": n.to_string()}}),
     );
@@ -84,7 +83,10 @@ async fn pod_does_not_start_without_its_certificates() -> Result<()> {
     cluster.apply(&pod("denied", &json!([source()]))).await?;
     decide_next(&cluster, |_| Ok(json!({"status": {"conditions": [condition("Denied")]}}))).await?;
     eventually("the denial to be reported", || async {
-        let path = "/api/v1/namespaces/default/events?fieldSelector=involvedObject.name%3Ddenied";
+        let path = format!(
+            "/api/v1/namespaces/{}/events?fieldSelector=involvedObject.name%3Ddenied",
+            cluster.namespace()
+        );
         let events = cluster.client().request_text(Request::get(path).body(Vec::new())?).await?;
         ensure!(events.contains("Denied (Policy): by the test") && !events.contains("Started"), "{events}");
         Ok(())
@@ -92,6 +94,5 @@ async fn pod_does_not_start_without_its_certificates() -> Result<()> {
     .await?;
     let requests: Api<PodCertificateRequest> = Api::default_namespaced(cluster.client());
     ensure!(requests.list(&ListParams::default()).await?.items.len() == 1);
-    cluster.stop().await;
     Ok(())
 }

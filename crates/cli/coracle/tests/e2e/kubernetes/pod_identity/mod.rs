@@ -69,7 +69,7 @@ async fn volume_of(cluster: &Cluster, name: &str) -> Result<PathBuf> {
         let below = || std::fs::read_dir(dir).ok()?.flatten().find_map(|entry| find(&entry.path(), wanted));
         Some(dir.join(wanted)).filter(|found| found.exists()).or_else(below)
     }
-    let uid = cluster.ready_pod("default", name).await?.metadata.uid.context("no UID")?;
+    let uid = cluster.ready_pod(cluster.namespace(), name).await?.metadata.uid.context("no UID")?;
     match find(cluster.data_dir(), &Path::new(&uid).join("kubernetes.io~projected~identity")) {
         Some(dir) => Ok(dir),
         None => bail!("pod {name} has no volume"),

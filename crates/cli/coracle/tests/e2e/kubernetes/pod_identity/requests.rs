@@ -39,7 +39,7 @@ fn path_of(request: &Value) -> String {
     format!("{REQUESTS}/{}", request["metadata"]["name"].as_str().unwrap_or_default())
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn accepts_each_key_type_only_with_proof_of_possession() -> Result<()> {
     let (cluster, node, request) = start().await?;
     let create = async |request: Value| send_as(&cluster, &node, Method::POST, REQUESTS, &request).await;
@@ -56,11 +56,10 @@ async fn accepts_each_key_type_only_with_proof_of_possession() -> Result<()> {
         create(with(&request, "maxExpirationSeconds", json!(3599))).await,
         "must be in the range",
     );
-    cluster.stop().await;
     Ok(())
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn nodes_request_certificates_only_for_their_own_pods() -> Result<()> {
     let (cluster, node, request) = start().await?;
     let request = with_key(&request, &PodKey::generate("ED25519")?.stub_request);
@@ -84,11 +83,10 @@ async fn nodes_request_certificates_only_for_their_own_pods() -> Result<()> {
         send_as(&cluster, &node, Method::PATCH, &format!("{path}/status"), &denied).await,
         "forbidden",
     );
-    cluster.stop().await;
     Ok(())
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn only_the_signer_decides_a_request_and_only_once() -> Result<()> {
     let (cluster, node, request) = start().await?;
     grant(&cluster, "writer", "podcertificaterequests/status", None).await?;
@@ -131,6 +129,5 @@ async fn only_the_signer_decides_a_request_and_only_once() -> Result<()> {
         Ok(())
     })
     .await?;
-    cluster.stop().await;
     Ok(())
 }

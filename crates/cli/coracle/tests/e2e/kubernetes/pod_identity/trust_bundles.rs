@@ -18,7 +18,7 @@ fn bundle(name: &str, signer: Option<&str>, pem: &str) -> Value {
         "metadata": {"name": name, "labels": {"live": "yes"}}, "spec": {"signerName": signer, "trustBundle": pem}})
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn bundles_of_a_signer_need_attestation_and_valid_anchors() -> Result<()> {
     let cluster = Cluster::start().agents(0).await?;
     grant(&cluster, "writer", "clustertrustbundles", None).await?;
@@ -47,11 +47,10 @@ async fn bundles_of_a_signer_need_attestation_and_valid_anchors() -> Result<()> 
     assert_rejected(patch("writer", json!({"metadata": {"labels": null}})).await, "not permitted to attest");
     patch("writer", json!({"metadata": {"finalizers": ["example.com/a"]}})).await?;
     assert_rejected(patch("attester", json!({"spec": {"signerName": null}})).await, "field is immutable");
-    cluster.stop().await;
     Ok(())
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn publishes_the_api_server_ca_to_service_accounts() -> Result<()> {
     let cluster = Cluster::start().agents(0).await?;
     let bundles: Api<ClusterTrustBundle> = Api::all(cluster.client());
@@ -65,11 +64,10 @@ async fn publishes_the_api_server_ca_to_service_accounts() -> Result<()> {
     ensure!(eventually("the bundle again", published).await?.metadata.uid != first.metadata.uid);
     let list = Request::get(BUNDLES).header("impersonate-user", "system:serviceaccount:default:default");
     cluster.client().request::<Value>(list.body(Vec::new())?).await?;
-    cluster.stop().await;
     Ok(())
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn volume_waits_for_bundles_and_follows_them() -> Result<()> {
     let cluster = Cluster::start().await?;
     let first = Signer::new()?.ca_pem();
@@ -97,6 +95,5 @@ async fn volume_waits_for_bundles_and_follows_them() -> Result<()> {
         Ok(())
     })
     .await?;
-    cluster.stop().await;
     Ok(())
 }

@@ -28,7 +28,7 @@ async fn meter(server: &str) -> Result<(String, Arc<AtomicUsize>)> {
     Ok((url, sent))
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn small_change_transfers_a_fraction_of_the_module() -> Result<()> {
     let cluster = Cluster::start().agents(0).await?;
     let (server, credentials) = registry_of(&CurrentContext::read(&cluster.kubeconfig())?)?;

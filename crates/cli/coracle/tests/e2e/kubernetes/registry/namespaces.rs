@@ -11,7 +11,7 @@ fn pod_with_policy(name: &str, image: &str, policy: &str) -> String {
     pod(name, image, "").replace("args:", &format!("imagePullPolicy: {policy}, args:"))
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn cached_image_is_private_to_its_namespace() -> Result<()> {
     let cluster = Cluster::start().await?;
     let (registry, credentials) = registry_of(&CurrentContext::read(&cluster.kubeconfig())?)?;
@@ -87,6 +87,5 @@ async fn cached_image_is_private_to_its_namespace() -> Result<()> {
         })
         .await?;
     }
-    cluster.stop().await;
     Ok(())
 }
