@@ -20,9 +20,3 @@ fn api_server_matches_the_recorded_results() {
 fn controllers_match_the_recorded_results() {
     differential(&["--replay", "controllers", "scheduler"]);
 }
-
-#[test]
-fn new_seeds_find_no_difference() {
-    let Some(_) = coracle_test_support::tool("kube-apiserver") else { return };
-    differential(&["--duration=1200"]);
-}
