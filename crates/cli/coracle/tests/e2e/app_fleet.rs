@@ -1,10 +1,14 @@
 //! Releases of one worker to ten devices, some of which are offline.
 
-use anyhow::{Context as _, Result, ensure};
+use anyhow::{Context as _, Result, bail, ensure};
+use futures::{StreamExt as _, TryStreamExt as _};
 use http::Request;
+use k8s_openapi::api::core::v1::{Node, Pod};
+use kube::api::{Patch, PatchParams, WatchEvent, WatchParams};
+use kube::{Api, ResourceExt as _};
 use serde_json::{Value, json};
 
-use crate::harness::{Cluster, ready_condition, send};
+use crate::harness::{Cluster, TIMEOUT, WITHOUT_WORKERS, ready_condition, send};
 
 const HELLO: &[u8] = include_bytes!("../../../../../wasm-samples/prebuilt/hello.wasm");
 const CRASH: &[u8] = include_bytes!("../../../../../wasm-samples/prebuilt/crash.wasm");
@@ -30,25 +34,22 @@ async fn bad_release_stops_at_one_device_and_offline_ones_get_the_good_one() -> 
     let cluster = Cluster::machines();
     let _server = cluster.launch_server(&[]);
     let token = cluster.device_token(&["--node-label=site=plant"]);
-    let flags = ["--autonomous", "--shutdown-grace-period=5s"];
+    let flags = ["--autonomous", "--disable-gateway", WITHOUT_WORKERS];
     let start = |index: u8| cluster.launch_agent(&format!("device-{index}"), &token, &flags);
     let count_ready =
         |list: &Value| items(list).filter(|one| ready_condition(one)["status"] == "True").count();
     let mut agents: Vec<_> = (1..=10).map(start).collect();
     cluster.until_object("/api/v1/nodes", |list| count_ready(list) == 10).await?;
-    for agent in agents.drain(8..) {
+    for (index, agent) in (9..).zip(agents.drain(8..)) {
         ensure!(agent.stop().success());
+        mark_offline(&cluster, &format!("device-{index}")).await?;
     }
-    cluster.until_object("/api/v1/nodes", |list| count_ready(list) == 8).await?;
 
     let (code, app) = deploy(&cluster, HELLO).await?;
     let nodes = json!({"updated": 8, "pending": 0, "failed": 0, "offline": 2, "deferred": 0});
     ensure!(code == 201 && app["status"]["nodes"] == nodes, "{app}");
 
-    let watch = Request::get(format!(
-        "{PODS}?watch=true&timeoutSeconds=1&resourceVersion={}",
-        version(&cluster).await?
-    ));
+    let before = cluster.until_object(PODS, |_| true).await?;
     let (code, error) = deploy(&cluster, CRASH).await?;
     ensure!(code == 422, "{error}");
     cluster
@@ -63,15 +64,51 @@ async fn bad_release_stops_at_one_device_and_offline_ones_get_the_good_one() -> 
         .await?;
     cluster.until_object(APP, |app| app["status"]["nodes"]["updated"] == 10).await?;
 
-    // The watch replays every pod that has existed since the bad release was requested.
-    let (_, events) = send(&cluster.client(), watch.body(Vec::new())?).await?;
-    let events: Vec<Value> = events.lines().map(serde_json::from_str).collect::<Result<_, _>>()?;
-    let bad = events.iter().filter(|event| event["type"] == "ADDED" && release_of(&event["object"]) == "2");
-    ensure!(bad.count() == 1, "{events:?}");
+    let after = cluster.until_object(PODS, |_| true).await?;
+    let created = tokio::time::timeout(TIMEOUT, pods_created_between(&cluster, &before, &after)).await??;
+    let bad = created.iter().filter(|pod| release_of(pod) == "2");
+    ensure!(bad.count() == 1, "{created:?}");
     Ok(())
 }
 
-async fn version(cluster: &Cluster) -> Result<String> {
-    let list = cluster.until_object(PODS, |_| true).await?;
-    Ok(list["metadata"]["resourceVersion"].as_str().context("no resource version")?.to_owned())
+/// Marks a stopped device as the node lifecycle controller would after 50 seconds, and waits until the controllers
+/// have seen that. Before then, the device could still be given a pod.
+async fn mark_offline(cluster: &Cluster, device: &str) -> Result<()> {
+    let unknown = json!({"status": {"conditions": [{"type": "Ready", "status": "Unknown"}]}});
+    let nodes = Api::<Node>::all(cluster.client());
+    nodes.patch_status(device, &PatchParams::default(), &Patch::Strategic(unknown)).await?;
+
+    let is_tainted =
+        |node: &Value| node["spec"]["taints"].to_string().contains("node.kubernetes.io/unreachable");
+    cluster.until_object(&format!("/api/v1/nodes/{device}"), is_tainted).await.map(drop)
+}
+
+/// Replays the changes from the pod list `before` to the latest change of a pod in `after`. Returns the new pods.
+async fn pods_created_between(cluster: &Cluster, before: &Value, after: &Value) -> Result<Vec<Value>> {
+    let versions = items(after).filter_map(|pod| version_of(pod)?.parse::<u64>().ok());
+    let last = versions.max().context("no pods")?.to_string();
+    let first = version_of(before).context("no resource version")?;
+
+    let pods = Api::<Pod>::default_namespaced(cluster.client());
+    let mut events = pods.watch(&WatchParams::default(), first).await?.boxed();
+    let mut created = Vec::new();
+    while let Some(event) = events.try_next().await? {
+        let pod = match event {
+            WatchEvent::Added(pod) => {
+                created.push(json!(pod));
+                pod
+            }
+            WatchEvent::Modified(pod) | WatchEvent::Deleted(pod) => pod,
+            WatchEvent::Bookmark(_) => continue,
+            WatchEvent::Error(status) => bail!("failed to watch the pods: {status:?}"),
+        };
+        if pod.resource_version().as_ref() == Some(&last) {
+            return Ok(created);
+        }
+    }
+    bail!("the watch closed before resource version {last}")
+}
+
+fn version_of(object: &Value) -> Option<&str> {
+    object["metadata"]["resourceVersion"].as_str()
 }
