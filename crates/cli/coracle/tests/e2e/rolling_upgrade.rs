@@ -4,35 +4,76 @@
 //! cluster starts with this version, and the test lowers the recorded formats.
 
 use std::fs;
+use std::time::{Duration, Instant};
 
+use anyhow::{Result, ensure};
 use coracle_test_support::tool;
+use coracle_testkit::eventually;
 use coracle_util::datadir::{self, FORMAT};
+use serde_json::{Value, json};
 
-use crate::harness::{AGENTS, Cluster, GUEST_P2, GUEST_P3, SERVERS};
+use crate::harness::{AGENTS, Cluster, GUEST_P2, GUEST_P3, SERVERS, TIMEOUT, retry_within, send_json};
 
 const HELLO: &str = concat!(env!("CORACLE_ROOT"), "wasm-samples/prebuilt/hello.wasm");
 const GATEWAY: &str = "--gateway-http-port 18080 --gateway-https-port 18443";
 const ETCD: &str = "http://192.0.2.1:2379";
 const SET_PASSWORD: &str = "echo secret | coracle app password set ann --app shop";
+const NAMESPACE: &str = "/api/v1/namespaces/default";
+/// The shortest pause between two reads of a machine's format.
+const FORMAT_PAUSE: Duration = Duration::from_millis(100);
 
 /// Asserts that every server accepts writes and image pushes, reads the others' writes, and reaches the pod.
 async fn assert_works(machines: &Cluster, step: &str) {
-    for (writer, reader) in SERVERS.iter().zip(SERVERS.iter().cycle().skip(1)) {
-        let name = format!("{step}-{writer}");
-        let secret =
-            format!("kubectl create secret generic {name} --from-literal a=b --dry-run=client -o yaml");
-        machines
-            .retry(
-                writer,
-                &format!("{secret} | kubectl apply -f - && coracle image push {HELLO} team/{name}"),
-            )
-            .await;
-        assert_eq!(
-            machines.sh_on(reader, &format!("kubectl get secret {name} -o jsonpath={{.data.a}}")),
-            "Yg=="
-        );
-        machines.retry(reader, "kubectl logs web").await;
+    for (writer, server) in SERVERS.iter().enumerate() {
+        let reader = (writer + 1) % SERVERS.len();
+        let name = format!("{step}-{server}");
+        let secret = json!({"metadata": {"name": name}, "stringData": {"a": "b"}});
+        // A failed attempt can have created it.
+        request(machines, writer, "POST secrets", &secret, &[201, 409]).await.unwrap();
+        machines.retry(server, &format!("coracle image push {HELLO} team/{name}")).await;
+
+        // A Secret that is missing must not be waited for.
+        let read = format!("GET secrets/{name}");
+        let found = request(machines, reader, &read, &Value::Null, &[200, 404]).await.unwrap();
+        assert_eq!(serde_json::from_str::<Value>(&found).unwrap()["data"]["a"], "Yg==", "{found}");
+        request(machines, reader, "GET pods/web/log", &Value::Null, &[200]).await.unwrap();
     }
+}
+
+/// Repeats a request, given as a method and a path in the namespace, until the server at `index` responds with one of
+/// `codes`. Returns the body.
+async fn request(
+    machines: &Cluster,
+    index: usize,
+    line: &str,
+    body: &Value,
+    codes: &[u16],
+) -> Result<String> {
+    let (method, path) = line.split_once(' ').unwrap();
+    let path = format!("{NAMESPACE}/{path}");
+    eventually(line, || async {
+        let (code, text) = send_json(&machines.client_of(index), method, &path, body).await?;
+        ensure!(codes.contains(&code), "{code} {text}");
+        Ok(text)
+    })
+    .await
+}
+
+fn format_of(machines: &Cluster, machine: &str) -> u32 {
+    datadir::format(&machines.data(machine)).unwrap()
+}
+
+/// Waits until a machine that was upgraded after `upgrade_start` has recorded the current format.
+///
+/// An agent doubles the pause between its requests for the cluster's format, so it can notice the migration as much
+/// later as it has already waited.
+fn wait_for_commit(machines: &Cluster, machine: &str, upgrade_start: Instant) {
+    let what = format!("{machine} to commit its data directory");
+    retry_within(upgrade_start.elapsed() + TIMEOUT, FORMAT_PAUSE, &what, &mut || {
+        let version = fs::read_to_string(machines.data(machine).join("VERSION"))?;
+        ensure!(version.lines().any(|line| line == format!("format={FORMAT}")), "{version}");
+        Ok(())
+    });
 }
 
 #[tokio::test]
@@ -66,7 +107,7 @@ async fn cluster_keeps_working_while_its_binaries_are_replaced() {
     assert_eq!(machines.retry("server-1", &get("sqlite,default")).await, "1");
     machines.sh_on("server-1", &format!("etcdctl --endpoints {ETCD} del /coracle/format"));
 
-    let format_of = |machines: &Cluster, machine: &str| datadir::format(&machines.data(machine)).unwrap();
+    let upgrade_start = Instant::now();
     // Nodes may not be ahead of the servers, but one that is must not commit before them.
     for machine in ["server-1", "server-2", "agent-1", "server-3", "agent-2"] {
         if machine == "server-3" {
@@ -90,8 +131,9 @@ async fn cluster_keeps_working_while_its_binaries_are_replaced() {
             machines.start_agent(machine, GATEWAY);
         }
     }
-    for machine in SERVERS.iter().chain(&AGENTS) {
-        machines.retry(machine, &format!("grep -x format={FORMAT} .local/share/coracle/VERSION")).await;
+    // An agent commits only after the cluster's data has been migrated.
+    for machine in SERVERS.iter().chain(&["agent-2"]) {
+        wait_for_commit(&machines, machine, upgrade_start);
     }
     machines.retry("server-2", &Cluster::run_pod("new", "coracle.local/default/app:v1", "agent-2")).await;
     machines.retry("server-3", "kubectl wait --for condition=Ready pod/web && kubectl logs web").await;
@@ -111,4 +153,7 @@ async fn cluster_keeps_working_while_its_binaries_are_replaced() {
     let error = machines
         .failure("server-1", &format!("echo '{request}' | kubectl create --raw /coracle/v1/members -f -"));
     assert!(error.contains("upgrade the server before it joins"), "{error}");
+
+    // This agent has the longest pause by now, which the other checks have overlapped.
+    wait_for_commit(&machines, "agent-1", upgrade_start);
 }
