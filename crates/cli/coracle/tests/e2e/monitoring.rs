@@ -3,19 +3,17 @@
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::process::Command;
-use std::time::Duration;
 
-use anyhow::{Context as _, Result, bail};
+use anyhow::{Context as _, Result, ensure};
 use coracle_test_support::{skip, tool};
 use coracle_testkit::eventually;
+use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::Value;
 
-use crate::harness::{AGENTS, Cluster, Process, SERVERS, Shell, Steps, try_stdout};
+use crate::harness::{AGENTS, Cluster, Process, SERVERS, Shell, Steps, send_json};
 
 /// The machine that runs kubectl and Prometheus. Its server is never stopped.
 const HOME: &str = SERVERS[0];
-/// The pause between queries, each of which starts a process.
-const QUERY_INTERVAL: Duration = Duration::from_millis(500);
 /// Prints the status of all pods on one line.
 const POD_SUMMARY: &str = "kubectl get pods --no-headers --request-timeout 5s 2>&1 | tr -s ' \\n' ' ,'";
 
@@ -80,7 +78,7 @@ async fn alerts_fire_and_clear_in_a_real_prometheus() {
     }
     prometheus.expect(r#"coracle_runtime_compilation_duration_seconds_count{node="agent-1"} > 0"#).await;
     check_endpoints(&machines).await;
-    prometheus.check_dashboard();
+    prometheus.check_dashboard().await;
     machines.retry(HOME, "kubectl delete pod crash --ignore-not-found --wait=false").await;
     machines.sh_on(HOME, "rm backups && mkdir -p backups");
 
@@ -140,10 +138,11 @@ fn load_crash_image(machines: &Cluster) {
     machines.sh_on("agent-1", "coracle image load crash.wasm crash:v1");
 }
 
-/// Lints the output of every endpoint, and checks that the reference lists its metrics.
+/// Lints the output of every endpoint, and checks that `metric_names.txt` lists its metrics.
 async fn check_endpoints(machines: &Cluster) {
-    let reference =
-        std::fs::read_to_string(concat!(env!("CORACLE_ROOT"), "docs/reference/metrics.md")).unwrap();
+    let names =
+        std::fs::read_to_string(concat!(env!("CORACLE_ROOT"), "crates/cli/coracle/src/metric_names.txt"))
+            .unwrap();
     let node = ["", "/cadvisor", "/resource", "/probes"]
         .map(|path| format!("/api/v1/nodes/agent-1/proxy/metrics{path}"));
     for path in node.iter().map(String::as_str).chain(["/metrics", "/metrics/objects"]) {
@@ -151,10 +150,7 @@ async fn check_endpoints(machines: &Cluster) {
         machines.try_sh_on(HOME, "promtool check metrics < scrape.txt").expect(path);
         assert!(text.contains("# TYPE "), "{path} has no metrics");
         for name in text.lines().filter_map(|line| line.strip_prefix("# TYPE ")?.split(' ').next()) {
-            assert!(
-                reference.contains(&format!("\n| `{name}` | ")),
-                "{name} is not in the metrics reference"
-            );
+            assert!(names.contains(&format!("\n{name} ")), "{name} is not in metric_names.txt");
         }
     }
 }
@@ -171,7 +167,8 @@ fn shipped(file: &str) -> PathBuf {
 
 /// A running Prometheus.
 struct Prometheus {
-    url: String,
+    client: kube::Client,
+    /// On [`HOME`].
     shell: Shell,
     _process: Process,
 }
@@ -201,7 +198,9 @@ impl Prometheus {
         );
         let process = Process::spawn(&mut machines.script_on(HOME, &script));
         let shell = Shell::new(&machines.home(HOME), &machines.data(HOME).join("kubeconfig"));
-        let prometheus = Self { url: format!("http://{address}"), shell, _process: process };
+        let mut config = kube::Config::new(format!("http://{address}").parse().unwrap());
+        config.proxy_url = None;
+        let prometheus = Self { client: config.try_into().unwrap(), shell, _process: process };
         // Four jobs for each server, five for each node, and the object metrics.
         prometheus.expect("sum(max_over_time(up[1h])) == 4 * 3 + 5 * 2 + 1").await;
         let jobs = machines.sh_on(HOME, &steps.next().replace("127.0.0.1:9090", &address));
@@ -210,42 +209,36 @@ impl Prometheus {
     }
 
     /// Checks that Prometheus accepts every query of the dashboard.
-    fn check_dashboard(&self) {
+    async fn check_dashboard(&self) {
         let dashboard: Value =
             serde_json::from_slice(&std::fs::read(shipped("dashboard.json")).unwrap()).unwrap();
         let panels = dashboard["panels"].as_array().unwrap();
         for target in panels.iter().filter_map(|panel| panel["targets"].as_array()).flatten() {
             let query =
                 target["expr"].as_str().unwrap().replace("$__rate_interval", "1m").replace("$node", ".*");
-            self.query(&query).unwrap();
+            self.query(&query).await.unwrap();
         }
     }
 
     /// Waits until a query has a result.
     async fn expect(&self, query: &str) {
         let outcome = eventually(query, || async {
-            match self.query(query) {
-                Ok(result) if !result.is_empty() => Ok(()),
-                result => {
-                    tokio::time::sleep(QUERY_INTERVAL).await;
-                    bail!("{result:?}")
-                }
-            }
+            ensure!(!self.query(query).await?.is_empty(), "no result");
+            Ok(())
         });
         if let Err(error) = outcome.await {
             // CI can truncate the message, so the likely causes come first.
+            let series = self.query("ALERTS or up").await.map(|series| series.join("\n"));
             let [pods, targets, series] =
-                [self.shell.try_sh(POD_SUMMARY), self.target_summary(), self.query("ALERTS or up")]
+                [self.shell.try_sh(POD_SUMMARY), self.target_summary().await, series]
                     .map(|result| result.unwrap_or_else(|error| format!("{error:#}")));
             panic!("{error}; pods: {pods}\ntargets: {targets}\n{series}");
         }
     }
 
     /// Describes the pod targets and then the other unhealthy ones on one line, with one error per instance.
-    fn target_summary(&self) -> Result<String> {
-        let flags = format!("--kubeconfig /dev/null --server {} --request-timeout 5s", self.url);
-        let response = self.shell.try_sh(&format!("kubectl {flags} get --raw /api/v1/targets"))?;
-        let response: Value = serde_json::from_str(&response)?;
+    async fn target_summary(&self) -> Result<String> {
+        let response = self.get("/api/v1/targets").await?;
         let mut pods = BTreeMap::new();
         let mut unhealthy = BTreeMap::new();
         for target in response["data"]["activeTargets"].as_array().context("no list of targets")? {
@@ -261,8 +254,17 @@ impl Prometheus {
         Ok(format!("pods {pods:?}, unhealthy {unhealthy:?}"))
     }
 
-    fn query(&self, query: &str) -> Result<String> {
-        let result = try_stdout(Command::new("promtool").args(["query", "instant", &self.url, query]));
-        Ok(result.with_context(|| query.to_owned())?.trim().to_owned())
+    /// Returns the series of an instant query, each as JSON.
+    async fn query(&self, query: &str) -> Result<Vec<String>> {
+        let path = format!("/api/v1/query?query={}", utf8_percent_encode(query, NON_ALPHANUMERIC));
+        let response = self.get(&path).await.with_context(|| query.to_owned())?;
+        let series = response["data"]["result"].as_array().context("no list of series")?;
+        Ok(series.iter().map(Value::to_string).collect())
+    }
+
+    async fn get(&self, path: &str) -> Result<Value> {
+        let (code, body) = send_json(&self.client, "GET", path, &Value::Null).await?;
+        ensure!(code == 200, "{code} {body}");
+        Ok(serde_json::from_str(&body)?)
     }
 }
