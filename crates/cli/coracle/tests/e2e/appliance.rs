@@ -6,8 +6,9 @@ use std::process::Command;
 use std::sync::Arc;
 
 use anyhow::{Context as _, Result, ensure};
-use coracle_images::Digest;
+use coracle_images::{CodeCache, Digest};
 use coracle_pki::{CertRequest, Pki, Usage, tls};
+use coracle_test_support::code_cache_dir;
 use coracle_testkit::eventually;
 use serde_json::{Value, json};
 use tokio::net::TcpStream;
@@ -68,13 +69,23 @@ pub(crate) struct Appliance {
 impl Appliance {
     /// Returns the appliance with its running server and agent, once the workload works.
     pub(crate) async fn set_up() -> Result<(Self, Process, Process)> {
+        Self::set_up_with_code(&[sample("hello"), sample("cli")]).await
+    }
+
+    /// Like [`Appliance::set_up`], but the agent compiles the workload, so it stores no code that it does not use.
+    pub(crate) async fn set_up_cold() -> Result<(Self, Process, Process)> {
+        Self::set_up_with_code(&[]).await
+    }
+
+    async fn set_up_with_code(modules: &[PathBuf]) -> Result<(Self, Process, Process)> {
         let cluster = Cluster::machines().with_cold_caches();
         let shop_ca = Pki::load_or_create(None)?;
         let appliance = Self { cluster, shop_ca_pem: shop_ca.ca_pem().to_owned() };
         let cluster = &appliance.cluster;
-        let server = Process::try_start(&mut cluster.server_command("server-1", &[]))?;
+        let server = cluster.launch_server(&[]);
         let join = ["--server", &cluster.url(), "--token", &cluster.device_token(&[])];
         let agent = Process::try_start(appliance.agent_command().args(join))?;
+        appliance.copy_code(modules)?;
         cluster.untaint("edge").await?;
         let label =
             json!({"metadata": {"labels": {"node-restriction.kubernetes.io/gateway-certificates": "true"}}});
@@ -106,11 +117,21 @@ impl Appliance {
 
     /// The agent, which has neither a token nor the address of a server on its command line.
     pub(crate) fn agent_command(&self) -> Command {
-        let mut command = self.cluster.agent_command("edge", &[]);
-        command.arg("--autonomous");
-        command
-            .args([format!("--gateway-http-port={HTTP_PORT}"), format!("--gateway-https-port={HTTPS_PORT}")]);
-        command
+        let http = format!("--gateway-http-port={HTTP_PORT}");
+        let https = format!("--gateway-https-port={HTTPS_PORT}");
+        self.cluster.agent_command("edge", &["--autonomous", &http, &https])
+    }
+
+    /// Copies the code of module files to the agent's data directory, if the cache that tests share has it.
+    pub(crate) fn copy_code(&self, modules: &[PathBuf]) -> Result<()> {
+        let mut digests = Vec::new();
+        for module in modules {
+            digests.push(Digest::of(&fs::read(module)?));
+        }
+
+        let shared = CodeCache::open(Some(code_cache_dir()))?;
+        let own = CodeCache::open(Some(&self.cluster.data("edge").join("images/code")))?;
+        Ok(shared.copy_to(&own, |module| digests.contains(module))?)
     }
 
     pub(crate) async fn patch(&self, path: &str, patch: &Value) -> Result<()> {
@@ -126,7 +147,7 @@ impl Appliance {
 
     fn workstation(&self, arguments: &[&str]) -> Command {
         let mut command = coracle(&self.cluster.path("workstation"), arguments);
-        command.env("KUBECONFIG", self.cluster.data("server-1").join("kubeconfig"));
+        command.env("KUBECONFIG", self.cluster.kubeconfig());
         command
     }
 

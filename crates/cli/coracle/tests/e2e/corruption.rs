@@ -192,7 +192,7 @@ async fn offline_agent_rebuilds_images_from_their_layers() -> Result<()> {
 
 #[tokio::test]
 async fn agent_with_a_server_recovers_from_any_corrupt_file() -> Result<()> {
-    let (appliance, _server, agent) = Appliance::set_up().await?;
+    let (appliance, _server, agent) = Appliance::set_up_cold().await?;
     agent.stop();
     let image = DiskImage::take(appliance.cluster.data("edge"))?;
     sweep(&image, async |_, _| agent_recovers(&appliance).await.map(|_| "recovered")).await
@@ -200,7 +200,7 @@ async fn agent_with_a_server_recovers_from_any_corrupt_file() -> Result<()> {
 
 #[tokio::test]
 async fn offline_agent_recovers_or_names_the_corrupt_file() -> Result<()> {
-    let (appliance, server, agent) = Appliance::set_up().await?;
+    let (appliance, server, agent) = Appliance::set_up_cold().await?;
     drop(server);
     agent.stop();
     appliance.clear_logs()?;

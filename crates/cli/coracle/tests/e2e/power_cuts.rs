@@ -5,6 +5,7 @@
 //! choices are seeded by `CORACLE_SIM_SEED`, but where a cut lands also depends on timing.
 
 use std::fs;
+use std::path::Path;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
@@ -27,8 +28,8 @@ use crate::harness::{
 const CUTS_PER_CLUSTER: u64 = 126;
 /// The longest time under load before a cut, in milliseconds. It spans the delay of background syncs.
 const LOAD_MS_MAX: u64 = 2000;
-/// How long the agent may take to compile the toolbox. Its code cache is cold, and the compiler has a lower priority
-/// than the tests that run alongside.
+/// How long the agent may take to compile the toolbox. It does so only if the cache that tests share lacks the code,
+/// and at a lower priority than the tests that run alongside.
 const COMPILE_TIMEOUT: Duration = Duration::from_secs(600);
 /// More syncs than the first start of a server or an agent makes.
 const FIRST_START_SYNCS: u64 = 48;
@@ -102,6 +103,10 @@ async fn server_and_agent_survive_power_cuts_under_load() -> Result<()> {
 impl Sweep {
     async fn run(seed: u64, cuts: u64) -> Result<()> {
         let (appliance, server, agent) = Appliance::set_up().await?;
+        let modules =
+            ["images/prebuilt/toolbox", "images/prebuilt/coreutils", "wasm-samples/prebuilt/counter"];
+        appliance
+            .copy_code(&modules.map(|name| Path::new(env!("CORACLE_ROOT")).join(format!("{name}.wasm"))))?;
         appliance.cluster.apply_eventually(WRITERS).await?;
         let started_at = Instant::now();
         while let Err(error) = appliance.cluster.ready(&format!("{NAMESPACE}/pods/syncer")).await {
@@ -294,7 +299,7 @@ async fn pod_has_its_updated_config_map_after_a_power_cut() -> Result<()> {
 
 #[tokio::test]
 async fn acknowledged_keys_and_blobs_survive_power_cuts() -> Result<()> {
-    let cluster = Cluster::machines().with_cold_caches();
+    let cluster = Cluster::machines();
     let call = async |query: &str| -> Result<String> {
         let mut stream = TcpStream::connect((cluster.ip("edge"), 30080)).await?;
         let mut response = String::new();
