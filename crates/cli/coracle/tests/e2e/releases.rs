@@ -18,18 +18,21 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio_util::sync::CancellationToken;
 
-use crate::harness::{AGENTS, Cluster, GUEST_P2, SERVERS, is_full_sweep, send, try_client_of};
+use crate::harness::{AGENTS, Cluster, GUEST_P2, SERVERS, is_full_sweep, send, send_json};
 
 const HELLO: &[u8] = include_bytes!("../../../../../wasm-samples/prebuilt/hello.wasm");
 const CRASH: &[u8] = include_bytes!("../../../../../wasm-samples/prebuilt/crash.wasm");
 const CLI: &[u8] = include_bytes!("../../../../../wasm-samples/prebuilt/cli.wasm");
 const APPS: &str = "/coracle/v1/namespaces/default/apps";
 /// The pause between requests, and their maximum number during one action.
-const REQUEST_PAUSE: Duration = Duration::from_millis(50);
-const REQUESTS_MAX: usize = 10_000;
+const REQUEST_PAUSE: Duration = Duration::from_millis(125);
+const REQUESTS_MAX: usize = 4_000;
+const LEASES: &str = "/apis/coordination.k8s.io/v1/namespaces/kube-system/leases";
+/// The Lease of the leader, which runs the App controller, and the scheduler's.
+const LEADER_LEASES: [&str; 2] = ["kube-controller-manager", "kube-scheduler"];
 
 /// Keeps releases in the phase that the label `hold` of their namespace names.
-const HOLD_POLICY: &str = r#"kubectl apply -f - <<'END'
+const HOLD_POLICY: &str = r#"
 apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicy
 metadata: {name: hold}
@@ -43,7 +46,7 @@ apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicyBinding
 metadata: {name: hold}
 spec: {policyName: hold, validationActions: [Deny]}
-END"#;
+"#;
 const PHASES: [&str; 4] = ["Pending", "Stopping", "Trial", "RollingOut"];
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -124,16 +127,13 @@ async fn only_healthy_releases_respond() -> Result<()> {
         Err(_) => 1..=if is_full_sweep() { 5 } else { 1 },
     };
     for seed in seeds {
-        let Some(machines) = Cluster::machines_with_kubectl() else { return Ok(()) };
-        run(machines, StdRng::seed_from_u64(seed))
-            .await
-            .with_context(|| format!("CORACLE_SIM_SEED={seed}"))?;
+        run(StdRng::seed_from_u64(seed)).await.with_context(|| format!("CORACLE_SIM_SEED={seed}"))?;
     }
     Ok(())
 }
 
-async fn run(machines: Cluster, mut random: StdRng) -> Result<()> {
-    let mut site = Site::start(machines).await?;
+async fn run(mut random: StdRng) -> Result<()> {
+    let mut site = Site::start().await?;
     let mut actions = ACTIONS;
     actions.shuffle(&mut random);
     let mut phases = PHASES;
@@ -161,18 +161,22 @@ struct Site {
     server: usize,
     /// The steps whose settings have served, in order.
     served: Vec<u32>,
+    /// Whether the other servers have to wait for the Leases of the next killed leader to expire.
+    awaits_expiry: bool,
 }
 
 impl Site {
-    async fn start(mut machines: Cluster) -> Result<Self> {
-        machines.start_servers("");
+    async fn start() -> Result<Self> {
+        let mut machines = Cluster::start().separate().servers(3).agents(0).await?;
         machines.start_agent(AGENTS[0], &format!("{} --gateway-http-port 8080", machines.agent_join_flags()));
-        machines.retry(SERVERS[0], "kubectl wait --for condition=Ready node/agent-1").await;
-        machines.sh_on(SERVERS[0], "kubectl label node agent-1 site=a");
-        machines.sh_on(SERVERS[0], "kubectl create secret generic keys --from-literal KEY=0");
-        machines.sh_on(SERVERS[0], HOLD_POLICY);
+        machines.ready("/api/v1/nodes/agent-1").await?;
+        let secret = "{apiVersion: v1, kind: Secret, metadata: {name: keys}, stringData: {KEY: '0'}}";
+        machines.apply_eventually(secret).await?;
+        machines.apply_eventually(HOLD_POLICY).await?;
+
         let gateway = format!("{}:8080", machines.ip(AGENTS[0]));
-        let mut site = Self { machines, gateway, server: 0, served: vec![0] };
+        let mut site = Self { machines, gateway, server: 0, served: vec![0], awaits_expiry: true };
+        site.patch("/api/v1/nodes/agent-1", &json!({"metadata": {"labels": {"site": "a"}}})).await?;
 
         let paths = SUBJECTS
             .map(|one| format!("{APPS}/{}?wait=true&secret=keys&env=STEP=0&{}", one.name, one.settings));
@@ -184,8 +188,9 @@ impl Site {
 
     /// Applies an action to all subjects at once. With a phase, the leader is killed while releases are in it.
     async fn step(&mut self, step: u32, action: Action, phase: Option<&str>) -> Result<()> {
-        self.kubectl(&format!(r#"patch secret keys -p '{{"stringData":{{"KEY":"{step}"}}}}'"#)).await;
-        self.hold(phase.unwrap_or_default()).await;
+        let keys = json!({"stringData": {"KEY": step.to_string()}});
+        self.patch("/api/v1/namespaces/default/secrets/keys", &keys).await?;
+        self.hold(phase.unwrap_or_default()).await?;
         let current = *self.served.last().unwrap();
         let expected = match action {
             Action::Deploy | Action::ChangeSettings => Some(step),
@@ -214,7 +219,7 @@ impl Site {
         }
         *allowed.lock().unwrap() = vec![serving];
         if let Some(server) = killed {
-            self.machines.start_server(server, "");
+            self.machines.start_server(server, "--backup-interval=0s");
         }
         stop.cancel();
         try_join_all(traffic).await?.into_iter().collect()
@@ -235,20 +240,50 @@ impl Site {
     async fn kill_leader(&mut self, releases: &[String], phase: &str) -> Result<&'static str> {
         let phases = self.until_phases(releases, &[phase, "Serving", "Failed"]).await?;
         ensure!(phases.iter().any(|one| one == phase), "{releases:?}: {phases:?}");
-        let holder = self
-            .kubectl("get lease -n kube-system kube-controller-manager -o jsonpath={.spec.holderIdentity}")
-            .await;
+        let lease = self.get(&format!("{LEASES}/{}", LEADER_LEASES[0])).await?;
+        let holder = lease["spec"]["holderIdentity"].as_str().context("no leader")?.to_owned();
         let identity = |server| std::fs::read_to_string(self.machines.data(server).join("identity")).unwrap();
         let leader =
             SERVERS.iter().position(|server| identity(server) == holder).with_context(|| holder.clone())?;
         self.machines.kill(SERVERS[leader]);
         self.server = (leader + 1) % SERVERS.len();
-        self.hold("").await;
+        self.hold("").await?;
+
+        // An expiry takes 15 seconds, so outside a full sweep, only the first failover includes one.
+        if !self.awaits_expiry {
+            self.release_leases(&holder).await?;
+        }
+        self.awaits_expiry = is_full_sweep();
         Ok(SERVERS[leader])
     }
 
-    async fn hold(&self, phase: &str) {
-        self.kubectl(&format!("label --overwrite namespace default hold={phase}")).await;
+    /// Releases the Leases of a killed server, once the node is reachable without that server.
+    async fn release_leases(&self, identity: &str) -> Result<()> {
+        eventually("the node to be reachable", || async {
+            let path = "/api/v1/nodes/agent-1/proxy/healthz";
+            let (code, text) = send_json(&self.client(), "GET", path, &Value::Null).await?;
+            ensure!(code == 200, "{text}");
+            Ok(())
+        })
+        .await?;
+
+        for name in LEADER_LEASES {
+            let path = format!("{LEASES}/{name}");
+            eventually(&format!("the Lease {name} to be released"), || async {
+                let lease = self.request("GET", &path, Vec::new()).await?;
+                if lease["spec"]["holderIdentity"] != identity {
+                    return Ok(());
+                }
+                let metadata = json!({"resourceVersion": lease["metadata"]["resourceVersion"]});
+                self.try_patch(&path, &json!({"metadata": metadata, "spec": {"holderIdentity": ""}})).await
+            })
+            .await?;
+        }
+        Ok(())
+    }
+
+    async fn hold(&self, phase: &str) -> Result<()> {
+        self.patch("/api/v1/namespaces/default", &json!({"metadata": {"labels": {"hold": phase}}})).await
     }
 
     /// Waits until each release is in one of the phases, and returns which.
@@ -303,13 +338,27 @@ impl Site {
         .await
     }
 
-    async fn kubectl(&self, line: &str) -> String {
-        self.machines.retry(SERVERS[self.server], &format!("kubectl {line}")).await
+    async fn get(&self, path: &str) -> Result<Value> {
+        eventually(path, || self.request("GET", path, Vec::new())).await
+    }
+
+    async fn patch(&self, path: &str, patch: &Value) -> Result<()> {
+        eventually(path, || self.try_patch(path, patch)).await
+    }
+
+    async fn try_patch(&self, path: &str, patch: &Value) -> Result<()> {
+        let (code, text) = send_json(&self.client(), "PATCH", path, patch).await?;
+        ensure!(code == 200, "{text}");
+        Ok(())
+    }
+
+    fn client(&self) -> kube::Client {
+        self.machines.client_of(self.server)
     }
 
     async fn request(&self, method: &str, path: &str, body: Vec<u8>) -> Result<Value> {
-        let client = try_client_of(&self.machines.data(SERVERS[self.server])).await?;
-        let (code, text) = send(&client, Request::builder().method(method).uri(path).body(body)?).await?;
+        let (code, text) =
+            send(&self.client(), Request::builder().method(method).uri(path).body(body)?).await?;
         ensure!(code < 300, "{method} {path}: {text}");
         Ok(serde_json::from_str(&text)?)
     }
