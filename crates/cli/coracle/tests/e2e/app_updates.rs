@@ -6,7 +6,7 @@ use serde_json::Value;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 
-use crate::harness::{Cluster, Shell, Steps, expect_exit, ready_condition};
+use crate::harness::{Cluster, Steps, expect_exit, ready_condition};
 
 const GUIDE: &str = "../guides/edge/application-updates.md";
 const GRACEFUL: &[u8] = include_bytes!("../../../../../wasm-samples/prebuilt/graceful.wasm");
@@ -125,46 +125,42 @@ async fn device_reports_crashes_but_not_reboots() -> Result<()> {
 
 #[tokio::test]
 async fn fleet_guide_deploys_a_worker_and_rejects_a_bad_release() -> Result<()> {
-    let Some(_) = coracle_test_support::tool("kubectl") else { return Ok(()) };
-    let cluster = Cluster::machines();
+    let Some(cluster) = Cluster::machines_with_kubectl() else { return Ok(()) };
     let _server = cluster.launch_server(&[]);
     let flags = ["--autonomous", "--allow-host-path", "--device=serial=/dev/zero"];
     let _agent = cluster.launch_agent("edge-1", &cluster.device_token(&[]), &flags);
     cluster.ready("/api/v1/nodes/edge-1").await?;
-    let shell = Shell::new(&cluster.path(""), &cluster.data("server-1").join("kubeconfig"));
 
-    std::fs::write(shell.path("reader.wasm"), GRACEFUL)?;
+    std::fs::write(cluster.path("reader.wasm"), GRACEFUL)?;
     let mut steps = Steps::read(GUIDE, "Deploy to a fleet");
-    shell.sh(&steps.next());
-    shell.sh(&steps.next());
-    assert!(shell.sh(&steps.next()).contains("1 updated"));
+    cluster.sh(&steps.next());
+    cluster.sh(&steps.next());
+    assert!(cluster.sh(&steps.next()).contains("1 updated"));
     let update = steps.next();
 
     let directory = cluster.path("readings");
     let with_data = Steps::read(GUIDE, "Devices and node-local data").next();
-    shell.sh(&with_data.replace("/var/lib/reader", directory.to_str().unwrap()));
+    cluster.sh(&with_data.replace("/var/lib/reader", directory.to_str().unwrap()));
     assert!(directory.is_dir());
 
-    std::fs::write(shell.path("reader.wasm"), CRASH)?;
-    let (_, error) = expect_exit(1, &mut shell.script(&update));
+    std::fs::write(cluster.path("reader.wasm"), CRASH)?;
+    let (_, error) = expect_exit(1, &mut cluster.script(&update));
     assert!(error.contains("on node edge-1"), "{error}");
     let status = "kubectl get app reader -o jsonpath='{.status.servingRelease} {.status.nodes.failed}'";
-    shell.until(status, "2 1").await;
+    cluster.until(status, "2 1").await;
     Ok(())
 }
 
 /// Releases a version that crashes, and withdraws it.
 fn follow_guide(cluster: &Cluster) {
-    let data = cluster.data("server-1");
-    let shell = Shell::new(&data, &data.join("kubeconfig"));
     let mut steps = Steps::read(GUIDE, "Update a DaemonSet");
     let blocks = [steps.next(), steps.next(), steps.next(), Steps::read(GUIDE, "Automatic rollback").next()];
     let [update, status, undo, set_deadline] = blocks.map(|block| block.replace("NAME", "web"));
     let status = format!("{status} --timeout=1m");
-    shell.sh(&set_deadline.replace("300", "1"));
-    shell.sh(&update.replace("CONTAINER=IMAGE", "c=coracle.local/samples/crash"));
-    let (table, _) = expect_exit(1, &mut shell.script(&status));
+    cluster.sh(&set_deadline.replace("300", "1"));
+    cluster.sh(&update.replace("CONTAINER=IMAGE", "c=coracle.local/samples/crash"));
+    let (table, _) = expect_exit(1, &mut cluster.script(&status));
     assert!(table.contains("Returned to the previous version"), "{table}");
-    shell.sh(&undo);
-    assert!(shell.sh(&status).contains("1 updated"));
+    cluster.sh(&undo);
+    assert!(cluster.sh(&status).contains("1 updated"));
 }

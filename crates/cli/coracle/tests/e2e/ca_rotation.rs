@@ -5,7 +5,7 @@ use std::fs;
 use coracle_pki::{CertRequest, Pki, Usage, tls};
 use serde_json::json;
 
-use crate::harness::{Cluster, Process, SERVERS, Steps, send_json};
+use crate::harness::{Cluster, SERVERS, Steps, send_json, unique_ip};
 
 const PAGE: &str = "key-rotation.md";
 
@@ -138,15 +138,12 @@ async fn new_token_lets_a_device_rejoin_a_cluster_with_an_unrelated_ca() {
     machines.retry("server-1", &reaches("agent-1")).await;
 }
 
-#[tokio::test]
-async fn rotates_cas_of_a_cluster_in_one_process() {
-    let Some(machines) = Cluster::machines_with_kubectl() else { return };
-    let up = |then: &str| {
-        let mut command =
-            machines.script_on("server-1", "exec coracle up --bind-address 192.0.2.1 --node-ip 192.0.2.1");
-        let _cluster = Process::start(&mut command);
-        machines.sh_on("server-1", then)
-    };
+#[test]
+fn rotates_cas_of_a_cluster_in_one_process() {
+    let Some(_) = coracle_test_support::tool("kubectl") else { return };
+    let data = tempfile::tempdir().unwrap();
+    let builder = Cluster::start().data_dir(data.path()).flag(format!("--node-ip={}", unique_ip()));
+    let up = |then: &str| builder.clone().launch().unwrap().sh(then);
     up("coracle admin pki rotate-ca start");
     up("coracle admin pki rotate-ca finish");
     let status = up(&format!("{} && coracle admin pki rotate-ca status", reaches("node-1")));

@@ -20,7 +20,8 @@ async fn site_survives_a_bad_release_and_a_lost_disk() -> Result<()> {
     let mut next = || {
         let step = steps.next().unwrap();
         assert!(!step.contains("kubectl"), "{step}");
-        step.replace("~/coracle-tutorial", "$HOME")
+        step.replace("~/coracle-tutorial/server", &bed.data_dir().to_string_lossy())
+            .replace("~/coracle-tutorial", "$HOME")
             .replace("127.0.0.1", &server_ip)
             .replace("port 8080", "port 18080")
     };

@@ -11,13 +11,11 @@ use anyhow::Context as _;
 use rustix::process::Signal;
 use rustix::pty::{OpenptFlags, grantpt, openpt, ptsname, unlockpt};
 
-use crate::harness::{Process, coracle, expect_exit, failure, output, retry, unique_ip, wait_for_response};
+use crate::harness::{
+    Cluster, Process, coracle, expect_exit, failure, output, retry, unique_ip, wait_for_response,
+};
 
 const HELLO: &str = concat!(env!("CORACLE_ROOT"), "wasm-samples/hello.yaml");
-
-fn start(data: &Path, more: &[&str]) -> Process {
-    Process::start(&mut up_command(unique_ip(), data, more))
-}
 
 fn up_command(ip: Ipv4Addr, data: &Path, more: &[&str]) -> Command {
     let mut command = coracle(data, &["up", "--port", "0", "--node-ip", &ip.to_string()]);
@@ -77,10 +75,8 @@ fn prints_phases_only_on_terminal() {
     assert_eq!(std::fs::read_to_string(&file).unwrap(), if cfg!(debug_assertions) { note } else { "" });
 }
 
-#[test]
-fn spinning_guests_do_not_delay_shutdown() {
-    let dir = tempfile::tempdir().unwrap();
-    let manifest = dir.path().join("spin.yaml");
+#[tokio::test]
+async fn spinning_guests_do_not_delay_shutdown() {
     let pod = |at: u32| {
         format!(
             "apiVersion: v1\nkind: Pod\nmetadata: {{name: spin-{at}}}\nspec:\n  \
@@ -88,16 +84,17 @@ fn spinning_guests_do_not_delay_shutdown() {
              - {{name: c, image: 'coracle.local/samples/spin:latest'}}\n---\n"
         )
     };
-    std::fs::write(&manifest, (0..3).map(pod).collect::<String>()).unwrap();
-    let mut up = start(&dir.path().join("data"), &["-f", manifest.to_str().unwrap()]);
-    let logs = dir.path().join("data/node-1/logs");
+    let manifest: String = (0..3).map(pod).collect();
+    let cluster =
+        Cluster::start().persistent().file("spin.yaml", &manifest).flags(&["-f", "spin.yaml"]).await.unwrap();
+    let logs = cluster.data_dir().join("node-1/logs");
     let spinning = || {
         let pods = std::fs::read_dir(&logs).into_iter().flatten().flatten();
         pods.filter(|pod| std::fs::read(pod.path().join("c/0.log")).is_ok_and(|log| !log.is_empty())).count()
     };
     retry("the guests to start", || (spinning() >= 3).then_some(()).context("a guest has not logged"));
     let started_at = Instant::now();
-    assert_eq!(up.stop_with(Signal::TERM).code(), Some(0));
+    cluster.stop().await;
     assert!(started_at.elapsed() < Duration::from_secs(60), "stopping took {:?}", started_at.elapsed());
 }
 
@@ -155,10 +152,10 @@ fn reports_port_in_use() {
 
 #[test]
 fn reports_owner_of_locked_data_directory() {
-    let dir = tempfile::tempdir().unwrap();
-    let up = start(dir.path(), &["--agents", "0"]);
-    let printed = failure(dir.path(), &["up", "--port", "0"]);
-    assert!(printed.contains("in use") && printed.contains(&up.child.id().to_string()), "{printed}");
+    let cluster = Cluster::start().persistent().agents(0).launch().unwrap();
+    let owner = cluster.process().child.id().to_string();
+    let printed = failure(cluster.data_dir(), &["up", "--port", "0"]);
+    assert!(printed.contains("in use") && printed.contains(&owner), "{printed}");
 }
 
 #[test]
@@ -242,7 +239,7 @@ fn loads_image_while_cluster_runs() {
     let wasm = concat!(env!("CORACLE_ROOT"), "wasm-samples/prebuilt/cli.wasm");
     let image = |arguments: &[&str]| output(dir.path(), &[&["image"][..], arguments].concat());
     image(&["load", wasm, "before:v1"]);
-    let _up = start(dir.path(), &[]);
+    let _cluster = Cluster::start().data_dir(dir.path()).launch().unwrap();
     image(&["load", wasm, "during:v1"]);
     let listed = image(&["ls"]);
     assert!(listed.contains("before:v1") && listed.contains("during:v1"), "{listed}");
@@ -267,7 +264,8 @@ fn only_a_persistent_cluster_schedules_backups() {
     let dir = tempfile::tempdir().unwrap();
     let mut ephemeral = coracle(dir.path(), &["up", "--ephemeral", "--backup-interval=1s"]);
     assert!(expect_exit(2, &mut ephemeral).1.contains("cannot be used with"));
-    let _up = start(dir.path(), &["--agents=0", "--backup-interval=1s"]);
+    let _cluster =
+        Cluster::start().data_dir(dir.path()).agents(0).flag("--backup-interval=1s").launch().unwrap();
     retry("a scheduled backup", || {
         let listed = coracle(dir.path(), &["backup", "list"]).output()?;
         anyhow::ensure!(String::from_utf8_lossy(&listed.stdout).contains("scheduled"), "{listed:?}");

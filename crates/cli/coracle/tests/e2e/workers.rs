@@ -67,7 +67,7 @@ async fn worker_faults_affect_only_their_namespace() -> Result<()> {
     let requests = async {
         loop {
             timeout(RESPONSE_TIMEOUT, check()).await.context("a request stalled")??;
-            tokio::time::sleep(Duration::from_millis(100)).await;
+            tokio::time::sleep(Duration::from_millis(250)).await;
         }
     };
     let faults = async {
@@ -238,11 +238,7 @@ async fn start_victim(cluster: &Cluster, namespace: &str) -> Result<Api<Pod>> {
         .await?;
     cluster.apply_eventually(&pod.to_string()).await?;
     cluster.ready(&format!("/api/v1/namespaces/{namespace}/pods/victim")).await?;
-    // Exec needs HTTP/1.1, which is what kube's own client uses.
-    let kubeconfig = kube::config::Kubeconfig::read_from(cluster.data("server-1").join("kubeconfig"))?;
-    let mut config = kube::Config::from_custom_kubeconfig(kubeconfig, &Default::default()).await?;
-    config.proxy_url = None;
-    let pods = Api::namespaced(kube::Client::try_from(config)?, namespace);
+    let pods = Api::namespaced(cluster.client(), namespace);
     run_command(&pods).await?;
     Ok(pods)
 }
