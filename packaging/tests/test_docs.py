@@ -1,5 +1,6 @@
 """Tests the site build and documented commands."""
 
+import functools
 import os
 import re
 import shlex
@@ -49,6 +50,11 @@ def test_site_uses_the_address():
     assert f"{REPOSITORY}/blob/v1.0.0/Cargo.toml" in page
 
 
+@functools.cache
+def help_of(*words: str) -> str:
+    return run(CORACLE, *words, "--help")
+
+
 def test_documented_commands_and_flags_exist():
     pages = [ROOT / "README.md", ROOT / "CONTRIBUTING.md", *ROOT.glob("docs/**/*.md")]
     pages.remove(ROOT / "docs/reference/cli.md")  # Generated from the parser.
@@ -61,7 +67,7 @@ def test_documented_commands_and_flags_exist():
         words = shlex.split(re.split(r" (?:[|>&#]|-- )", line)[0])
         # Flag values may be invalid placeholders, so request help using only the words before the first flag.
         first_flag = next((at for at, word in enumerate(words) if word.startswith("-")), len(words))
-        help_text = run(CORACLE, *words[:first_flag], "--help")
+        help_text = help_of(*words[:first_flag])
         for flag in (word.partition("=")[0] for word in words if re.match(r"--\w", word)):
             assert re.search(rf"{flag}(?![\w-])", help_text), f"coracle {line}"
 

@@ -54,7 +54,9 @@ async fn rust_clusters_report_startup_errors() {
 fn the_go_module_passes_its_tests() {
     let Some(mut go) = Go::find().and_then(|go| go.in_module("sdk/go")) else { return };
     let output = go
-        .args(["test", "-count=1", "-vet=off", "."])
+        .args(["test", "-count=1", "-vet=off"])
+        // Optimizing client-go takes longer than the tests. Other tests share the compiled standard library.
+        .args(["-gcflags=all=-N -l -dwarf=false", "-gcflags=std=", "."])
         .env("CORACLE_BIN", coracle_binary())
         .envs(cache_variables())
         .output()

@@ -27,6 +27,8 @@ async fn profile_names_the_hot_function_and_requires_exec_permission() {
     let (Some(go), Some(mut machines)) = (Go::find(), Cluster::machines_with_kubectl()) else { return };
     // `go tool pprof` compiles the tool on first use, so it needs the shared build cache.
     machines.environment.extend(go.environment);
+    // The pod spins, so it should not run during that compilation.
+    machines.sh_on(SERVER, "go tool -n pprof");
     machines.start_server(SERVER, "");
     machines.start_agent(AGENTS[0], &machines.agent_join_flags());
     std::fs::write(machines.home(SERVER).join("shop.wasm"), wat::parse_str(MODULE).unwrap()).unwrap();

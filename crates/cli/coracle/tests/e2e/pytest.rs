@@ -14,11 +14,14 @@ const CI_SCRIPTS: &str = "packaging/tests/test_ci.py";
 const DOCUMENTATION: &str = "packaging/tests/test_docs.py";
 const INSTALLERS: &str = "packaging/tests/test_install.py";
 const OPENAPI: &str = "packaging/tests/test_openapi.py";
+/// Fails unless the tools are installed. Importing them would take much longer.
+const FIND_TOOLS: &str =
+    "from importlib.util import find_spec; assert all(map(find_spec, ['psutil', 'pytest', 'xdist']))";
 
 /// Runs pytest in the checkout, without writing to it.
 fn pytest(arguments: &[&str]) {
     let Some(python) = python_client() else { return };
-    let tools = Command::new(&python).args(["-c", "import psutil, pytest, xdist"]).output().unwrap();
+    let tools = Command::new(&python).args(["-c", FIND_TOOLS]).output().unwrap();
     if !tools.status.success() {
         skip("pytest", "CORACLE_PYTHON lacks the packages of packaging/requirements.txt");
         return;
@@ -32,6 +35,8 @@ fn pytest(arguments: &[&str]) {
         .current_dir(env!("CORACLE_ROOT"))
         .env("CORACLE_BIN", coracle_binary())
         .env("PYTHONDONTWRITEBYTECODE", "1")
+        // The tests need none of the installed plugins, some of which take seconds to import.
+        .env("PYTEST_DISABLE_PLUGIN_AUTOLOAD", "1")
         .output()
         .unwrap();
     let printed = [ran.stdout, ran.stderr].concat();
