@@ -147,6 +147,7 @@ fn install_hint(tool: &str) -> String {
     let apt = |package| format!("on Debian or Ubuntu, run `apt install {package}`");
     match tool {
         "javascript-packages" => "run `npm ci` in languages/javascript".into(),
+        "cargo" | "rustc" => "install Rust from https://rustup.rs".into(),
         "client-go" => "run the `go mod download` commands in docs/contributing/testing.md".into(),
         "componentize-py" => "run `pip install componentize-py==0.25.1`".into(),
         "console" => "run `npm ci && npm run build` in ui/".into(),
@@ -162,9 +163,12 @@ fn install_hint(tool: &str) -> String {
         "python" | "pytest" => {
             "with Python 3.15, run `pip install kubernetes -r packaging/requirements.txt`".into()
         }
+        "template-crates" => "run `coracle new hello --language rust`, and `cargo fetch` in hello/".into(),
         "unshare" => "install util-linux and allow unprivileged user namespaces".into(),
+        "uv" => "run `pip install uv`".into(),
+        "wasm32-wasip2" => "run `rustup target add wasm32-wasip2`".into(),
         "weed" => "install SeaweedFS from https://github.com/seaweedfs/seaweedfs/releases".into(),
-        "wheels" => "run `pip download -d DIR flask` and set CORACLE_WHEELS to that directory".into(),
+        "wheels" => "run the `pip download` commands in .ci/run, and set CORACLE_WHEELS".into(),
         "dpkg-deb" => apt("dpkg"),
         "etcd" => apt("etcd-server"),
         "etcdctl" => apt("etcd-client"),
