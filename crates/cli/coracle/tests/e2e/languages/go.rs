@@ -1,9 +1,7 @@
 //! Runs the Go template, `checks.go` and `controller.go`, which exercise the overlay and the host functions behind it.
 
-use std::path::Path;
-
 use anyhow::{Context as _, Result, ensure};
-use coracle_test_support::{Go, tool};
+use coracle_test_support::tool;
 use coracle_testkit::eventually;
 use k8s_openapi::api::core::v1::Pod;
 use kube::Api;
@@ -11,14 +9,13 @@ use kube::api::{ListParams, LogParams, Patch, PatchParams, PostParams};
 use serde_json::json;
 
 use super::{Project, check_template};
-use crate::harness::{stdout, try_client_of};
+use crate::harness::stdout;
 
 const FSNOTIFY: &str = "github.com/fsnotify/fsnotify";
 
 #[tokio::test]
 async fn standard_library_has_sockets_and_sigterm() -> Result<()> {
-    let (Some(go), Some(_)) = (Go::find(), tool("curl")) else { return Ok(()) };
-    let project = Project::new("go", Path::new("/"));
+    let (Some(mut project), Some(_)) = (Project::go(), tool("curl")) else { return Ok(()) };
     std::fs::write(project.file("checks.go"), include_str!("checks.go"))?;
     std::fs::write(project.file("controller.go"), include_str!("controller.go"))?;
     // Go rejects an overlay for any directory in its module cache, so this stands in for a downloaded module.
@@ -29,20 +26,19 @@ async fn standard_library_has_sockets_and_sigterm() -> Result<()> {
     std::fs::write(format!("{dependency}/other.go"), "package fsnotify\nvar _ = unsupported\n")?;
     project.append("go.mod", &format!("require {FSNOTIFY} v1.9.0\nreplace {FSNOTIFY} => {dependency}\n"));
     let manifest = std::fs::read(project.file("go.mod"))?;
-    let _cluster = project.up();
-    let mut environment: Vec<_> =
-        go.environment.iter().map(|(name, value)| (*name, value.as_str())).collect();
-    let cache = project.root.path().join("cache").display().to_string();
-    environment.extend([("GOMODCACHE", modules.as_str()), ("XDG_CACHE_HOME", cache.as_str())]);
-    let url = project.run(&environment);
+    let cache = project.root.path().join("cache");
+    project.export("GOMODCACHE", modules);
+    project.export("XDG_CACHE_HOME", cache);
+    project.up(&[]);
+    let url = project.run();
     assert_eq!(std::fs::read(project.file("go.mod"))?, manifest);
     let mut build = project.coracle(&["build", "-o", "app.wasm"]);
-    stdout(build.envs(environment).current_dir(project.file(".")));
+    stdout(build.current_dir(project.file(".")));
     assert!(String::from_utf8_lossy(&std::fs::read(project.file("app.wasm"))?).contains("coracle_math"));
     check_template(&url, "Go");
     super::load::check(&project, &url);
 
-    let client = try_client_of(&project.data()).await?;
+    let client = project.cluster().client();
     let pods: Api<Pod> = Api::default_namespaced(client.clone());
     let template = pods.list(&ListParams::default()).await?.items.remove(0);
     let image = template.spec.unwrap().containers.remove(0).image;
@@ -74,8 +70,7 @@ async fn standard_library_has_sockets_and_sigterm() -> Result<()> {
 
 #[test]
 fn builds_an_image_from_vendored_modules_without_a_cluster() -> Result<()> {
-    let Some(go) = Go::find() else { return Ok(()) };
-    let project = Project::new("go", Path::new("/"));
+    let Some(project) = Project::go() else { return Ok(()) };
     let root = project.root.path();
     let dependency = format!("vendor/{FSNOTIFY}/other.go");
     // The program compiles only with the build tag and the replacement for fsnotify.
@@ -95,7 +90,6 @@ fn builds_an_image_from_vendored_modules_without_a_cluster() -> Result<()> {
     }
     let run = |line: &str| {
         let mut command = project.coracle(&line.split(' ').collect::<Vec<_>>());
-        command.envs(go.environment.iter().map(|(name, value)| (*name, value.as_str())));
         command.env("XDG_CACHE_HOME", root.join("cache")).env_remove("GOWORK");
         stdout(command.env("CORACLE_BUILD_TAGS", "e2e").current_dir(root))
     };

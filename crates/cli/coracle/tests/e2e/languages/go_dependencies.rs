@@ -10,7 +10,7 @@ use rustix::process::{Pid, Signal, kill_process};
 
 use super::python_sqlite::back_up;
 use super::{Project, curl, url};
-use crate::harness::{Process, children_of, expect_exit, stdout};
+use crate::harness::{Cluster, Process, children_of, expect_exit, stdout};
 
 const PROGRAM: &str = "crates/cli/coracle/tests/e2e/languages/go_dependencies";
 
@@ -20,17 +20,16 @@ fn sqlite_drivers_are_substituted_and_lock_their_databases() {
     let (Some(_), Some(_)) = (go.in_module(PROGRAM), go.in_module("languages/go/sqlite/engine")) else {
         return;
     };
-    let project = Project::new("go", Path::new("/"));
+    let Some(mut project) = Project::go() else { return };
     let sources = Path::new(env!("CORACLE_ROOT")).join(PROGRAM);
     for entry in sources.read_dir().unwrap().map(Result::unwrap) {
         fs::write(project.file("").join(entry.file_name()), fs::read(entry.path()).unwrap()).unwrap();
     }
 
     // Cranelift needs minutes for SQLite in a debug build.
-    let up = "up --port 0 --gateway-http-port 0 --gateway-https-port 0 --compiler winch";
-    let cluster = Process::start(&mut project.coracle(&up.split(' ').collect::<Vec<_>>()));
-    let mut deploy = project.coracle(&["deploy", ".", "--volume", "100Mi", "--timeout", "20m"]);
-    deploy.envs(go.environment).env("XDG_CACHE_HOME", project.root.path().join("cache"));
+    project.use_cluster(Cluster::start().local().flag("--compiler=winch").launch().unwrap());
+    let mut deploy = project.deploy(&["--volume", "100Mi", "--timeout", "20m"]);
+    deploy.env("XDG_CACHE_HOME", project.root.path().join("cache"));
     let (printed, messages) = expect_exit(0, &mut deploy);
     for driver in ["github.com/mattn/go-sqlite3", "modernc.org/sqlite"] {
         assert!(messages.contains(&format!("in place of {driver}")), "{messages}");
@@ -42,14 +41,13 @@ fn sqlite_drivers_are_substituted_and_lock_their_databases() {
     stdout(&mut command(&project, &["drivers"]));
     stdout(&mut command(&project, &["system"]));
     // Each command is a separate process, and only one process can open a database in WAL mode.
-    check_locks(&project, &cluster, &url(&printed), "delete", &["sqlite3", "sqlite"]);
-    check_locks(&project, &cluster, &url(&printed), "wal", &["sqlite3"]);
+    check_locks(&project, &url(&printed), "delete", &["sqlite3", "sqlite"]);
+    check_locks(&project, &url(&printed), "wal", &["sqlite3"]);
 }
 
 #[test]
 fn build_reports_all_packages_that_do_not_compile() {
-    let Some(go) = Go::find() else { return };
-    let project = Project::new("go", Path::new("/"));
+    let Some(project) = Project::go() else { return };
     for (name, source) in [
         ("go.mod", "module hello\ngo 1.27\n"),
         ("main.go", "package main\nimport _ \"hello/a\"\nimport _ \"hello/b\"\nfunc main() {}\n"),
@@ -60,7 +58,7 @@ fn build_reports_all_packages_that_do_not_compile() {
         fs::write(project.file(name), source).unwrap();
     }
 
-    let printed = expect_exit(1, project.coracle(&["build"]).envs(go.environment)).1;
+    let printed = expect_exit(1, &mut project.coracle(&["build"])).1;
     for expected in [
         "package hello/a: requires cgo",
         "package hello/b: undefined: syscall.Mount",
@@ -71,7 +69,7 @@ fn build_reports_all_packages_that_do_not_compile() {
 }
 
 /// Backs up a database while each of `drivers` writes to it, and then kills a process that holds its lock.
-fn check_locks(project: &Project, cluster: &Process, url: &str, journal_mode: &str, drivers: &[&str]) {
+fn check_locks(project: &Project, url: &str, journal_mode: &str, drivers: &[&str]) {
     let run = |action: &str| stdout(&mut command(project, &[action, "sqlite3", journal_mode]));
     let start = |action: &str, driver: &str| {
         let mut process = Process::spawn_piped(&mut command(project, &[action, driver, journal_mode]));
@@ -95,7 +93,7 @@ fn check_locks(project: &Project, cluster: &Process, url: &str, journal_mode: &s
     run("probe");
     assert_eq!(back_up(project), commits);
     if cfg!(target_os = "linux") {
-        let worker = children_of(cluster, "coracle-worker\0default\0")[0];
+        let worker = children_of(project.cluster().process(), "coracle-worker\0default\0")[0];
         kill_process(Pid::from_raw(worker).unwrap(), Signal::KILL).unwrap();
     } else {
         stdout(&mut project.coracle(&["app", "env", "set", &format!("MODE={journal_mode}"), "-a", "hello"]));

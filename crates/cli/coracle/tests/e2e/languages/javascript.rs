@@ -4,9 +4,9 @@ use std::fs;
 use std::path::Path;
 use std::process::Command;
 
-use coracle_test_support::{skip, tool};
+use coracle_test_support::tool;
 
-use super::{Project, check_added_routes, check_template, curl, url};
+use super::{Project, curl, url};
 use super::{javascript_apis, javascript_express, postgres};
 use crate::harness::{Process, expect_exit, stdout};
 
@@ -44,17 +44,10 @@ const SERVER: [(&str, &str); 12] = [
 
 #[test]
 fn applications_serve_requests() {
-    let (Some(npm), Some(_)) = (tool("npm"), tool("curl")) else { return };
+    let (Some(mut project), Some(_)) = (Project::javascript(), tool("curl")) else { return };
     let (Some(initdb), Some(_)) = (tool("initdb"), tool("openssl")) else { return };
-    let Ok(modules) = std::env::var("CORACLE_NODE_MODULES") else {
-        return skip("node-modules", "CORACLE_NODE_MODULES is not set");
-    };
-    let project = Project::new("javascript", npm.parent().unwrap());
-    std::os::unix::fs::symlink(modules, project.file("node_modules")).unwrap();
-    // A newer manifest would make the build download the dependencies.
-    fs::File::open(project.file("package.json")).unwrap().set_modified(std::time::UNIX_EPOCH).unwrap();
     let postgres = postgres::Server::start(&initdb);
-    let _cluster = project.up_with(&[&format!("--expose-host-ports={}", postgres.port)]);
+    project.up(&[&format!("--expose-host-ports={}", postgres.port)]);
 
     check_handler(&project);
     check_server(&project);
@@ -64,7 +57,7 @@ fn applications_serve_requests() {
 }
 
 fn check_handler(project: &Project) {
-    project.append("src/index.js", include_str!("javascript/routes.js"));
+    project.append("src/index.js", include_str!("javascript/runtime-routes.js"));
     let files = [
         ("src/crypto-checks.js", include_str!("javascript/crypto-checks.js")),
         ("src/crypto-answers.js", include_str!("javascript/crypto-answers.js")),
@@ -72,9 +65,7 @@ fn check_handler(project: &Project) {
         WORLD,
     ];
     write(&project.file(""), &files);
-    let url = project.run(&[]);
-    check_template(&url, "JavaScript");
-    check_added_routes(&url);
+    let url = project.run();
     assert_eq!(curl(&format!("{url}/runtime"), &[]), r#"["hi",3,"src/runtime.ts:7"]"#);
     assert_eq!(curl(&format!("{url}/crypto"), &[]), "ok");
     super::load::check(project, &url);
@@ -84,7 +75,7 @@ fn check_handler(project: &Project) {
     assert!(printed.contains("missing-package"), "{printed}");
 
     fs::write(project.file("src/index.js"), include_str!("javascript/listener.js")).unwrap();
-    assert_eq!(curl(&project.run(&[]), &[]), "ready");
+    assert_eq!(curl(&project.run(), &[]), "ready");
 }
 
 fn check_server(project: &Project) {

@@ -10,8 +10,8 @@ use crate::harness::{expect_exit, stdout};
 
 #[test]
 fn project_that_builds_a_directory_is_a_static_site() {
-    let Some(npm) = tool("npm") else { return };
-    let project = Project::new("javascript", npm.parent().unwrap());
+    let Some(_) = tool("npm") else { return };
+    let project = Project::new("javascript");
     let manifest = r#"{"scripts": {"build": "mkdir -p dist && touch dist/index.html dist/.env dist/$PAGE"}}"#;
     let settings = "name = 'site'\nenv.PAGE = 'about.html'";
     write(
@@ -29,8 +29,8 @@ fn project_that_builds_a_directory_is_a_static_site() {
 
 #[test]
 fn all_obstacles_are_in_one_report() {
-    let Some(npm) = tool("npm") else { return };
-    let project = Project::new("javascript", npm.parent().unwrap());
+    let Some(_) = tool("npm") else { return };
+    let project = Project::new("javascript");
     let files = [
         ("package.json", r#"{"dependencies": {"bcrypt": "*", "@astrojs/vercel": "*"}}"#),
         ("node_modules/@astrojs/vercel/index.js", ""),

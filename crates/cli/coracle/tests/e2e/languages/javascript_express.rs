@@ -18,7 +18,7 @@ const WEBSOCKET_CLIENT: &str = "const lookup = (_, ...rest) => dns.lookup('127.0
 pub(super) fn check(project: &Project, postgres: &Server) {
     fs::remove_dir_all(project.file("src")).unwrap();
     stdout(Command::new("cp").args(["-R", FIXTURES]).arg(project.file("")));
-    fs::File::open(project.file("package.json")).unwrap().set_modified(std::time::UNIX_EPOCH).unwrap();
+    project.backdate_package_json();
     fs::copy(postgres.dir.path().join("ca.crt"), project.file("ca.txt")).unwrap();
     let database = format!("--env=DATABASE_URL=postgresql://app:hunter2@{HOST}:{}/postgres", postgres.port);
     let address = url(&stdout(&mut project.coracle(&["deploy", ".", &database])));

@@ -1,8 +1,8 @@
 //! Checks that long-lived instances serve many requests within a memory limit.
 
-use std::path::Path;
+use coracle_test_support::tool;
 
-use super::{FAKE_RUST, HELLO, Project, curl};
+use super::{Project, curl};
 use crate::harness::stdout;
 
 const REQUESTS: usize = 100_000;
@@ -25,12 +25,9 @@ pub(super) fn check(project: &Project, url: &str) {
     assert_eq!(responses.matches("<200>").count(), REQUESTS);
 }
 
-/// The `hello` example stands in for the template, which the tests cannot compile.
 #[test]
 fn rust_component_stays_within_its_memory_limit() {
-    let Some(_) = coracle_test_support::tool("curl") else { return };
-    let project = Project::new("rust", Path::new(FAKE_RUST));
-    std::fs::write(project.file("src/module"), HELLO).unwrap();
-    let _cluster = project.up();
-    check(&project, &project.run(&[]));
+    let (Some(mut project), Some(_)) = (Project::rust(), tool("curl")) else { return };
+    project.up(&[]);
+    check(&project, &project.run());
 }

@@ -1,5 +1,6 @@
 //! Tests of `coracle new`, `coracle build` and `coracle deploy DIR`, with the commands of
-//! `docs/guides/applications/languages.md`. Rust's toolchain is simulated, since the tests need no WebAssembly target.
+//! `docs/guides/applications/languages.md`. Those in this file simulate Rust's toolchain, since their subject is the
+//! commands.
 
 mod go;
 mod go_dependencies;
@@ -9,83 +10,25 @@ mod javascript_build;
 mod javascript_express;
 mod load;
 mod postgres;
+mod project;
 mod python;
 mod python_asgi;
 mod python_extensions;
 mod python_postgres;
 mod python_sqlite;
 mod rust;
+mod templates;
 
-use std::ffi::OsString;
 use std::fs;
 use std::io::{BufRead as _, BufReader};
-use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 use coracle_test_support::tool;
-use tempfile::TempDir;
 
-use crate::harness::{GUEST_P2, Process, coracle, expect_exit, stdout};
+use self::project::Project;
+use crate::harness::{GUEST_P2, Process, expect_exit, stdout};
 
 const HELLO: &[u8] = include_bytes!("../../../../../../wasm-samples/prebuilt/hello.wasm");
-const FAKE_RUST: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/e2e/languages/fake-rust");
-
-/// A project named `hello`, created from a template.
-struct Project {
-    root: TempDir,
-    /// The `PATH` of commands.
-    path: OsString,
-}
-
-impl Project {
-    fn new(language: &str, tools: &Path) -> Self {
-        let inherited = std::env::var_os("PATH").unwrap_or_default();
-        let path = std::iter::once(tools.to_owned()).chain(std::env::split_paths(&inherited));
-        let project = Self { root: tempfile::tempdir().unwrap(), path: std::env::join_paths(path).unwrap() };
-        stdout(project.coracle(&["new", "hello", "--language", language]).current_dir(&project.root));
-        project
-    }
-
-    fn file(&self, path: &str) -> PathBuf {
-        self.root.path().join("hello").join(path)
-    }
-
-    fn append(&self, path: &str, text: &str) {
-        fs::write(self.file(path), fs::read_to_string(self.file(path)).unwrap() + text).unwrap();
-    }
-
-    fn data(&self) -> PathBuf {
-        self.root.path().join("data")
-    }
-
-    /// A command that runs in the project's directory.
-    fn coracle(&self, arguments: &[&str]) -> Command {
-        let mut command = coracle(&self.data(), arguments);
-        command.current_dir(self.file("")).env("PATH", &self.path).env_remove("RUSTC");
-        command
-    }
-
-    /// Starts a cluster whose nodes trust only the cluster CA.
-    fn up(&self) -> Process {
-        self.up_with(&[])
-    }
-
-    fn up_with(&self, flags: &[&str]) -> Process {
-        let mut up =
-            self.coracle(&["up", "--port", "0", "--gateway-http-port", "0", "--gateway-https-port", "0"]);
-        up.env("SSL_CERT_FILE", self.data().join("pki/ca.crt"));
-        Process::start(up.args(flags))
-    }
-
-    /// Builds and deploys the project, and returns its URL.
-    fn run(&self, env: &[(&str, &str)]) -> String {
-        fs::create_dir_all(self.file("static")).unwrap();
-        fs::write(self.file("static/a.txt"), "asset").unwrap();
-        // An interpreter has tens of megabytes to compile.
-        let mut run = self.coracle(&["deploy", ".", "--env", "GREETING=hi", "--timeout", "20m"]);
-        url(&stdout(run.envs(env.iter().copied())))
-    }
-}
 
 fn url(printed: &str) -> String {
     assert!(printed.starts_with("hello is available at "), "{printed}");
@@ -104,29 +47,12 @@ fn check_template(url: &str, language: &str) {
     );
 }
 
-/// Checks `routes.js` or `routes.py`.
-fn check_added_routes(url: &str) {
-    let body = "0123456789".repeat(10_000);
-    for encoding in ["Transfer-Encoding:", "Transfer-Encoding: chunked"] {
-        assert!(
-            curl(&format!("{url}/echo"), &["--data-binary", &body, "-H", encoding]) == body,
-            "{encoding}"
-        );
-    }
-    assert_eq!(curl(&format!("{url}/env"), &[]), "hi");
-    assert_eq!(curl(&format!("{url}/static/a.txt"), &[]), "asset");
-    assert_eq!(curl(url, &["--head", "-o", "/dev/null", "-w", "%{http_code}"]), "200");
-    for (path, status) in [("fail", "500"), ("missing", "404")] {
-        assert_eq!(curl(&format!("{url}/{path}"), &["-o", "/dev/null", "-w", "%{http_code}"]), status);
-    }
-}
-
 #[test]
 fn watch_rebuilds_and_survives_failed_builds() {
     let Some(_) = tool("curl") else { return };
-    let project = Project::new("rust", Path::new(FAKE_RUST));
-    let _cluster = project.up();
-    let mut run = project.coracle(&["deploy", ".", "--watch"]);
+    let mut project = Project::simulated_rust();
+    project.use_shared_cluster();
+    let mut run = project.deploy(&["--watch"]);
     let mut watching = Process::spawn_unrecorded(run.stdout(Stdio::piped()).stderr(Stdio::piped()));
     let mut results = BufReader::new(watching.child.stdout.take().unwrap()).lines();
     let mut messages = BufReader::new(watching.child.stderr.take().unwrap()).lines();
@@ -151,7 +77,7 @@ fn watch_rebuilds_and_survives_failed_builds() {
 #[test]
 fn watch_rebuilds_a_spin_application() {
     let Some(_) = tool("curl") else { return };
-    let project = Project::new("rust", Path::new(FAKE_RUST));
+    let mut project = Project::simulated_rust();
     let manifest = r#"
         spin_manifest_version = 2
         application = { name = "hello" }
@@ -159,8 +85,8 @@ fn watch_rebuilds_a_spin_application() {
         component.web = { source = "built.wasm", build = { command = "cp src/module built.wasm" } }"#;
     fs::write(project.file("spin.toml"), manifest).unwrap();
     fs::write(project.file("src/module"), HELLO).unwrap();
-    let _cluster = project.up();
-    let mut run = project.coracle(&["deploy", ".", "--watch"]);
+    project.use_shared_cluster();
+    let mut run = project.deploy(&["--watch"]);
     let mut watching = Process::spawn_piped(&mut run);
     let mut results = BufReader::new(watching.child.stdout.take().unwrap()).lines();
     let mut visit_next_version = || curl(&url(&results.next().unwrap().unwrap()), &[]);
@@ -172,7 +98,7 @@ fn watch_rebuilds_a_spin_application() {
 
 #[test]
 fn build_writes_the_module_and_keeps_it_after_a_failure() {
-    let project = Project::new("rust", Path::new(FAKE_RUST));
+    let project = Project::simulated_rust();
     fs::write(project.file("src/module"), HELLO).unwrap();
     assert_eq!(stdout(&mut project.coracle(&["build"])), "./app.wasm\n");
     stdout(project.coracle(&["build", "hello", "-o", "other.wasm"]).current_dir(&project.root));
@@ -186,7 +112,7 @@ fn build_writes_the_module_and_keeps_it_after_a_failure() {
 
 #[test]
 fn build_without_a_tag_ignores_image_variables_but_rejects_their_flags() {
-    let project = Project::new("rust", Path::new(FAKE_RUST));
+    let project = Project::simulated_rust();
     fs::write(project.file("src/module"), HELLO).unwrap();
     for (variable, flag) in [("CORACLE_BUILD_COPY", "--copy"), ("CORACLE_BUILD_ENTRYPOINT", "--entrypoint")] {
         stdout(project.coracle(&["build", "-o", "a.wasm"]).env(variable, "a"));
@@ -197,7 +123,7 @@ fn build_without_a_tag_ignores_image_variables_but_rejects_their_flags() {
 
 #[test]
 fn other_languages_ignore_go_variables_but_reject_their_flags() {
-    let project = Project::new("rust", Path::new(FAKE_RUST));
+    let project = Project::simulated_rust();
     fs::write(project.file("src/module"), HELLO).unwrap();
     for name in ["package", "ldflags", "tags"] {
         let variable = format!("CORACLE_BUILD_{}", name.to_uppercase());
@@ -213,7 +139,7 @@ fn build_names_the_missing_tool() {
     for (language, missing) in
         [("rust", "rustc"), ("go", "go"), ("javascript", "npm"), ("python", "componentize-py")]
     {
-        let project = Project::new(language, Path::new("/"));
+        let project = Project::new(language);
         let printed = expect_exit(1, project.coracle(&["build"]).env("PATH", "/nonexistent")).1;
         assert!(
             printed.contains(&format!(": {missing} is not installed or not on PATH\nhint: ")),
@@ -224,7 +150,7 @@ fn build_names_the_missing_tool() {
 
 #[test]
 fn rejects_unsuitable_directories() {
-    let project = Project::new("rust", Path::new("/"));
+    let project = Project::new("rust");
     for (arguments, expected) in [
         (&["new", ".", "-l", "go"][..], "the directory is not empty"),
         (&["new", "My App", "-l", "go"], "invalid project name"),

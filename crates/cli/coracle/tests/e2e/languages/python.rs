@@ -4,68 +4,40 @@ use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use coracle_test_support::{skip, tool};
+use coracle_test_support::tool;
 use flate2::read::GzDecoder;
 
-use super::{Project, check_added_routes, check_template, curl};
+use super::project::wheels;
+use super::{Project, curl};
 use crate::harness::{expect_exit, stdout};
-
-type Environment<'a> = &'a [(&'a str, &'a str)];
 
 #[test]
 fn applications_serve_requests() {
-    let (Some(componentize), Some(_)) = (tool("componentize-py"), tool("curl")) else { return };
-    let (Some(_), Some(_)) = (tool("openssl"), tool("uv")) else { return };
-    let Ok(wheels) = std::env::var("CORACLE_WHEELS") else {
-        return skip("wheels", "CORACLE_WHEELS is not set");
-    };
-    let env = &[("PIP_NO_INDEX", "1"), ("PIP_FIND_LINKS", wheels.as_str())];
-    let project = Project::new("python", componentize.parent().unwrap());
+    let (Some(_), Some(_), Some(_)) = (tool("curl"), tool("openssl"), tool("uv")) else { return };
+    let Some(wheels) = wheels() else { return };
+    let Some(mut project) = Project::python() else { return };
     project.append("app.py", include_str!("python/routes.py"));
     project.append("coracle.toml", "volume = \"100Mi\"\n");
     fs::write(project.file("library_checks.py"), include_str!("python/library_checks.py")).unwrap();
     fs::write(project.file("hashing_checks.py"), include_str!("python/hashing_checks.py")).unwrap();
-    let cluster = project.up();
-    let url = project.run(env);
-    check_template(&url, "Python");
-    check_added_routes(&url);
-    check_wsgi(&url);
+    project.up(&[]);
+    let url = project.run();
     for module in ["library", "hashing"] {
         assert_eq!(curl(&format!("{url}/checks/{module}"), &[]), "ok", "{module}");
     }
     check_commands(&project);
-    check_build_messages(&project, env);
-    check_uv_lock(&project, env);
-    check_flask_tutorial(&project, env, &wheels);
-    check_django_admin(&project, env, &wheels);
-    super::python_asgi::check(&project, env);
+    check_build_messages(&project);
+    check_uv_lock(&project, &wheels);
+    check_flask_tutorial(&project, &wheels);
+    check_django_admin(&project, &wheels);
+    super::python_asgi::check(&project);
     super::load::check(&project, &url);
     // This is more than the memory limit, which only works if the adapter frees what it sends.
     assert_eq!(
         curl(&format!("{url}/wsgi/large"), &["-o", "/dev/null", "-w", "%{size_download}"]),
         "300000000"
     );
-    super::python_sqlite::check(&project, &cluster, &url);
-}
-
-fn check_wsgi(url: &str) {
-    let failed = "Internal Server Error\n500";
-    for (case, expected) in [
-        ("write", "ab201"),
-        ("replaced", "later503"),
-        ("long", "ab200"),
-        ("header", failed),
-        ("text", failed),
-        ("canceled", failed),
-    ] {
-        assert_eq!(curl(&format!("{url}/wsgi/{case}"), &["-w", "%{http_code}"]), expected, "{case}");
-    }
-    curl(&format!("{url}/wsgi/endless"), &["--head", "--fail"]);
-    let peer = curl(&format!("{url}/scheme"), &["-H", "X-Forwarded-For: 192.0.2.1"]);
-    assert_eq!(peer, "http,");
-    let aborted =
-        Command::new("curl").args(["-fks", "--noproxy", "*", &format!("{url}/wsgi/abort")]).output();
-    assert!(!aborted.unwrap().status.success());
+    super::python_sqlite::check(&project, &url);
 }
 
 fn check_commands(project: &Project) {
@@ -81,7 +53,7 @@ fn check_commands(project: &Project) {
     assert!(first.split(' ').zip(second.split(' ')).all(|(a, b)| a != b), "{first}{second}");
 }
 
-fn check_build_messages(project: &Project, env: Environment) {
+fn check_build_messages(project: &Project) {
     let app = App::new(project, "messages", "");
     for (file, content, status, expected) in [
         ("pyproject.toml", "project.requires-python = '>=3.15'", 1, "pyproject.toml requires >=3.15"),
@@ -107,13 +79,13 @@ fn check_build_messages(project: &Project, env: Environment) {
         ("coracle.toml", "name = 'a'\nprocesses.web = 'gunicorn \"shop:f(x)\"'", 1, "invalid entry point"),
     ] {
         app.write(file, content);
-        let printed = expect_exit(status, app.coracle("build").envs(env.iter().copied())).1;
+        let printed = expect_exit(status, &mut app.coracle("build")).1;
         assert!(printed.contains(expected), "{printed}");
     }
 }
 
 /// The lock pins an older release than the project allows.
-fn check_uv_lock(project: &Project, env: Environment) {
+fn check_uv_lock(project: &Project, wheels: &Path) {
     let app = App::new(
         project,
         "locked",
@@ -124,20 +96,20 @@ fn check_uv_lock(project: &Project, env: Environment) {
         "[project]\nname = 'locked'\nversion = '1'\nrequires-python = '>=3.14'\ndependencies = ['idna']",
     );
     app.write("web/shop.py", include_str!("python/locked.py"));
-    let wheels = env.iter().find(|(name, _)| *name == "PIP_FIND_LINKS").unwrap().1;
     let mut lock = Command::new("uv");
-    lock.args(["lock", "--no-index", "--no-cache", "--find-links", wheels, "--upgrade-package", "idna==3.7"]);
+    lock.args(["lock", "--no-index", "--no-cache", "--upgrade-package", "idna==3.7", "--find-links"])
+        .arg(wheels);
     stdout(lock.current_dir(&app.dir));
-    assert_eq!(app.deploy(env)("", &[]), "3.7");
+    assert_eq!(app.deploy()("", &[]), "3.7");
 }
 
-fn check_flask_tutorial(project: &Project, env: Environment, wheels: &str) {
+fn check_flask_tutorial(project: &Project, wheels: &Path) {
     let root = project.root.path();
-    let sdist = File::open(find(Path::new(wheels), "flask-*.tar.gz")).unwrap();
+    let sdist = File::open(find(wheels, "flask-*.tar.gz")).unwrap();
     tar::Archive::new(GzDecoder::new(sdist)).unpack(root).unwrap();
     fs::rename(find(root, "flask-*/examples/tutorial"), root.join("flaskr")).unwrap();
     let app = App::new(project, "flaskr", "health-path = '/hello'\nenv.FLASK_INSTANCE_PATH = '/data'");
-    let visit = app.deploy(env);
+    let visit = app.deploy();
     stdout(&mut app.coracle("app exec -- python -m flask --app flaskr init-db"));
     stdout(&mut app.coracle("app exec -- python -c open('/data/flaskr.sqlite')"));
     visit("auth/register", &["-d", "username=a&password=b"]);
@@ -147,14 +119,14 @@ fn check_flask_tutorial(project: &Project, env: Environment, wheels: &str) {
     visit("static/style.css", &[]);
 }
 
-fn check_django_admin(project: &Project, env: Environment, wheels: &str) {
+fn check_django_admin(project: &Project, wheels: &Path) {
     let app = App::new(project, "mysite", "env.DJANGO_SUPERUSER_PASSWORD = 'secret'");
     app.write("Procfile", "release: ./manage.py migrate\nweb: gunicorn mysite.wsgi --log-file -");
-    let mut start = Command::new("python3");
-    start.env("PATH", &project.path).args(["-c", include_str!("python/start_django.py")]);
-    stdout(start.arg(find(Path::new(wheels), "django-*.whl")).current_dir(&app.dir));
+    let mut start = project.command("python3");
+    start.args(["-c", include_str!("python/start_django.py")]);
+    stdout(start.arg(find(wheels, "django-*.whl")).current_dir(&app.dir));
     app.write("requirements.txt", "django");
-    let visit = app.deploy(env);
+    let visit = app.deploy();
     stdout(&mut app.coracle(
         "app exec -- python manage.py createsuperuser --noinput --username a --email a@example.com",
     ));
@@ -197,8 +169,8 @@ impl<'a> App<'a> {
     }
 
     /// Returns a function that requests a path like a browser, and expects success.
-    fn deploy(&self, env: Environment) -> impl Fn(&str, &[&str]) -> String {
-        let printed = stdout(self.coracle("deploy . --timeout 20m").envs(env.iter().copied()));
+    fn deploy(&self) -> impl Fn(&str, &[&str]) -> String {
+        let printed = stdout(&mut self.coracle("deploy . --timeout 20m"));
         let url = printed.split_whitespace().find(|word| word.starts_with("https://")).unwrap().to_owned();
         let jar = self.dir.join(".cookies").display().to_string();
         move |path, flags| {

@@ -24,19 +24,17 @@ const CREATE_CERTIFICATE: &str = "req -x509 -newkey rsa:2048 -nodes -keyout tls.
 struct Fixture<'a> {
     project: &'a Project,
     dir: &'a Path,
-    /// The environment of the build.
-    env: &'a [(&'a str, &'a str)],
 }
 
 /// Deploys a second application to the project's running cluster.
-pub(super) fn check(project: &Project, env: &[(&str, &str)]) {
+pub(super) fn check(project: &Project) {
     let dir = project.root.path().join("asgi");
     fs::create_dir_all(dir.join("static")).unwrap();
     for (name, content) in FILES {
         fs::write(dir.join(name), content).unwrap();
     }
     stdout(Command::new("openssl").args(CREATE_CERTIFICATE.split_whitespace()).current_dir(&dir));
-    let fixture = Fixture { project, dir: &dir, env };
+    let fixture = Fixture { project, dir: &dir };
 
     let (printed, notes) = expect_exit(0, &mut fixture.coracle("deploy . --timeout 20m"));
     assert!(notes.contains("worker process, from Procfile: python worker.py"), "{notes}");
@@ -61,7 +59,7 @@ fn get(url: &str, path: &str, flags: &[&str]) -> String {
 impl Fixture<'_> {
     fn coracle(&self, arguments: &str) -> Command {
         let mut command = self.project.coracle(&arguments.split(' ').collect::<Vec<_>>());
-        command.current_dir(self.dir).envs(self.env.iter().copied());
+        command.current_dir(self.dir);
         command
     }
 

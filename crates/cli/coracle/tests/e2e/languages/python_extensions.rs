@@ -4,7 +4,7 @@
 use std::fs;
 use std::process::Command;
 
-use coracle_test_support::{skip, tool};
+use coracle_test_support::tool;
 
 use super::{Project, curl};
 use crate::harness::{expect_exit, stdout};
@@ -18,19 +18,12 @@ const TRAPPED: i32 = 139;
 
 #[test]
 fn fastapi_and_numpy_use_their_native_extensions() {
-    let Some(componentize) = tool("componentize-py") else { return };
-    let Some(_) = tool("curl") else { return };
-    let Ok(wheels) = std::env::var("CORACLE_WHEELS") else {
-        return skip("wheels", "CORACLE_WHEELS is not set");
-    };
-    let env = [("PIP_NO_INDEX", "1"), ("PIP_FIND_LINKS", wheels.as_str())];
-
-    let project = Project::new("python", componentize.parent().unwrap());
+    let (Some(mut project), Some(_)) = (Project::python(), tool("curl")) else { return };
     for (name, content) in FILES {
         fs::write(project.file(name), content).unwrap();
     }
-    let _cluster = project.up();
-    let url = project.run(&env);
+    project.up(&[]);
+    let url = project.run();
 
     let post = |body: &str| curl(&format!("{url}/twice"), &["--json", body]);
     assert_eq!(post(r#"{"name": "Zoë", "count": "21"}"#), r#"{"name":"Zoë","count":42}"#);
@@ -43,7 +36,7 @@ fn fastapi_and_numpy_use_their_native_extensions() {
 
     // The linked interpreter does not depend on the application.
     project.append("app.py", "# An edit.\n");
-    let printed = expect_exit(0, project.coracle(&["build"]).envs(env)).1;
+    let printed = expect_exit(0, &mut project.coracle(&["build"])).1;
     assert!(!printed.contains("Linking native extensions"), "{printed}");
 }
 

@@ -3,11 +3,11 @@
 
 use std::fs;
 
-use coracle_test_support::{skip, tool};
+use coracle_test_support::tool;
 
 use super::postgres::{HOST, Server};
 use super::{Project, curl};
-use crate::harness::{Process, stdout};
+use crate::harness::{Cluster, stdout};
 
 const FILES: [(&str, &str); 5] = [
     ("app.py", include_str!("python_postgres/app.py")),
@@ -19,17 +19,13 @@ const FILES: [(&str, &str); 5] = [
 
 #[test]
 fn django_and_sqlalchemy_reach_postgresql_over_tls() {
-    let Some(componentize) = tool("componentize-py") else { return };
+    let Some(mut project) = Project::python() else { return };
     let Some(initdb) = tool("initdb") else { return };
     if tool("curl").is_none() || tool("openssl").is_none() {
         return;
     }
-    let Ok(wheels) = std::env::var("CORACLE_WHEELS") else {
-        return skip("wheels", "CORACLE_WHEELS is not set");
-    };
 
     let server = Server::start(&initdb);
-    let project = Project::new("python", componentize.parent().unwrap());
     for (name, content) in FILES {
         fs::write(project.file(name), content).unwrap();
     }
@@ -49,10 +45,9 @@ fn django_and_sqlalchemy_reach_postgresql_over_tls() {
     );
     fs::write(project.file("coracle.toml"), settings).unwrap();
 
-    let mut up = project.coracle(&["up", "--port=0", "--gateway-http-port=0", "--gateway-https-port=0"]);
-    let _cluster = Process::start(up.arg(format!("--expose-host-ports={port}")));
-    let mut deploy = project.coracle(&["deploy", ".", "--timeout", "20m"]);
-    let printed = stdout(deploy.env("PIP_NO_INDEX", "1").env("PIP_FIND_LINKS", wheels));
+    project
+        .use_cluster(Cluster::start().local().flag(format!("--expose-host-ports={port}")).launch().unwrap());
+    let printed = stdout(&mut project.deploy(&["--timeout", "20m"]));
     let url = printed.split_whitespace().find(|word| word.starts_with("https://")).unwrap();
 
     assert_eq!(curl(&format!("{url}groups/b"), &[]), "b");

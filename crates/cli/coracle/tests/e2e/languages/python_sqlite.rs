@@ -16,7 +16,7 @@ const SCHEMA: &str = "CREATE TABLE t (count, pad);
 const TRAPPED: i32 = 139;
 
 /// Requires a deployed Python application with a volume, replaces its pod, and kills its worker.
-pub(super) fn check(project: &Project, cluster: &Process, url: &str) {
+pub(super) fn check(project: &Project, url: &str) {
     let schema = project.root.path().join("schema.sql");
     fs::write(&schema, SCHEMA).unwrap();
     stdout(command(project, "create").stdin(File::open(schema).unwrap()));
@@ -46,7 +46,7 @@ pub(super) fn check(project: &Project, cluster: &Process, url: &str) {
 
     if cfg!(target_os = "linux") {
         let (mut hanging, _output) = start("hang");
-        let worker = children_of(cluster, "coracle-worker\0default\0")[0];
+        let worker = children_of(project.cluster().process(), "coracle-worker\0default\0")[0];
         kill_process(Pid::from_raw(worker).unwrap(), Signal::KILL).unwrap();
         assert!(!hanging.wait().success());
         curl(url, &["--fail", "--retry", "120", "--retry-delay", "1", "--retry-all-errors"]);

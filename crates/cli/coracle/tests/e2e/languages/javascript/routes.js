@@ -7,8 +7,3 @@ app.get('/env', (c) => c.text(c.env.GREETING));
 app.get('/fail', () => {
   throw new Error();
 });
-
-import { check as checkCrypto } from './crypto-checks.js';
-import { runtime } from './runtime.ts';
-app.get('/crypto', async (c) => c.text(await checkCrypto()));
-app.get('/runtime', runtime);
