@@ -9,9 +9,7 @@ use std::sync::mpsc;
 use rustix::fs::{Mode, OFlags};
 use rustix::pty::{OpenptFlags, grantpt, openpt, ptsname, unlockpt};
 
-use crate::harness::{
-    agent_token, cold, coracle, expect_exit, failure, output, spawn_until_line, start_server,
-};
+use crate::harness::{Cluster, cold, coracle, expect_exit, failure, output, spawn_until_line};
 
 const MODULE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../../wasm-samples/prebuilt/hello.wasm");
 
@@ -33,11 +31,11 @@ fn run_on_terminal(mut command: Command) -> String {
 
 #[test]
 fn agent_joins_with_config_file_and_environment_takes_precedence() {
-    let dir = tempfile::tempdir().unwrap();
-    let [server, agent, unused, config] =
-        ["server", "agent", "unused", "c.yaml"].map(|name| dir.path().join(name));
-    let (_server, url) = start_server(&server, &[]);
-    let token = agent_token(&server);
+    let cluster = Cluster::machines();
+    let _server = cluster.launch_server(&[]);
+    let [agent, unused, config] = ["agent", "unused", "c.yaml"].map(|name| cluster.path(name));
+    let url = cluster.url();
+    let token = cluster.token();
     let yaml = format!("server: {url}\ntoken: {token}\nnode-name: edge\ndisable-gateway: true\n");
     fs::write(&config, format!("{yaml}data-dir: {}", unused.display())).unwrap();
     let command = coracle(&agent, &["agent", "--config", config.to_str().unwrap()]);
@@ -104,11 +102,11 @@ fn invalid_token_hint_depends_on_the_command() {
 
 #[test]
 fn token_kind_is_reported_on_stderr() {
-    let data = tempfile::tempdir().unwrap();
-    let _server = start_server(data.path(), &[]);
+    let cluster = Cluster::machines();
+    let _server = cluster.launch_server(&[]);
     for (command, kind) in [(&["join-token"][..], "server"), (&["join-token", "create", "--agent"], "agent")]
     {
-        let (stdout, stderr) = expect_exit(0, &mut coracle(data.path(), command));
+        let (stdout, stderr) = expect_exit(0, &mut coracle(cluster.data_dir(), command));
         let ["c1", _, id, secret] = stdout.trim().split('.').collect::<Vec<_>>()[..] else {
             panic!("{stdout}")
         };
@@ -121,24 +119,26 @@ fn token_kind_is_reported_on_stderr() {
 
 #[test]
 fn image_commands_follow_the_kubeconfig_and_report_their_target() {
-    let dir = tempfile::tempdir().unwrap();
-    let [data, home, other] = ["data", "home", "other"].map(|name| dir.path().join(name));
-    let (_server, url) = start_server(&data, &[]);
+    let cluster = Cluster::machines();
+    let _server = cluster.launch_server(&[]);
+    let data = cluster.data_dir();
+    let url = cluster.url_of(0);
+    let [home, other] = ["home", "other"].map(|name| cluster.path(name));
     let image = |arguments: &[&str]| {
-        let mut command = coracle(&data, &["image"]);
+        let mut command = coracle(data, &["image"]);
         command.env_remove("CORACLE_DATA_DIR").env("XDG_DATA_HOME", &home);
         expect_exit(0, command.env("KUBECONFIG", data.join("kubeconfig")).args(arguments)).1
     };
     let stderr = image(&["load", MODULE, "loaded:v1"]);
     assert!(stderr.contains(data.to_str().unwrap()) && !stderr.contains("warning"), "{stderr}");
-    assert!(output(&data, &["image", "ls"]).contains("loaded:v1") && !home.exists());
+    assert!(output(data, &["image", "ls"]).contains("loaded:v1") && !home.exists());
     assert_eq!(image(&["push", "loaded:v1"]), format!("using context \"coracle\" at {url}\n"));
 
     let other = other.to_str().unwrap();
     image(&["pull", "coracle.local/loaded:v1", "--data-dir", other]);
     let stderr = image(&["load", MODULE, "elsewhere:v1", "--data-dir", other]);
     assert!(stderr.contains(other) && stderr.contains("hint: use `coracle image push`"), "{stderr}");
-    assert!(!output(&data, &["image", "ls"]).contains("elsewhere:v1"));
+    assert!(!output(data, &["image", "ls"]).contains("elsewhere:v1"));
 }
 
 #[test]
@@ -226,16 +226,16 @@ fn commands_only_read_the_version_of_another_kind_of_cluster() {
 
 #[test]
 fn progress_is_shown_only_on_a_terminal() {
-    let data = tempfile::tempdir().unwrap();
-    let _server = start_server(data.path(), &[]);
+    let cluster = Cluster::machines();
+    let _server = cluster.launch_server(&[]);
     for (arguments, message) in [
         (&["image", "push", MODULE, "app:v1"][..], "Pushing"),
         (&["image", "pull", "coracle.local/app:v1"], "Pulling"),
         (&["image", "compile", "coracle.local/app:v1"], "Compiling"),
     ] {
-        let screen = run_on_terminal(cold(coracle(data.path(), arguments)));
+        let screen = run_on_terminal(cold(coracle(cluster.data_dir(), arguments)));
         assert!(screen.contains(&format!("{message} coracle.local/app:v1")), "{screen:?}");
-        let (_, stderr) = expect_exit(0, coracle(data.path(), arguments).env("TERM", "xterm"));
+        let (_, stderr) = expect_exit(0, coracle(cluster.data_dir(), arguments).env("TERM", "xterm"));
         assert!(!stderr.contains(message) && !stderr.contains('\x1b'), "{stderr:?}");
     }
 }

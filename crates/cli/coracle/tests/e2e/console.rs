@@ -7,8 +7,7 @@ use std::path::Path;
 use coracle_test_support::{home_variables, isolated, skip, tool};
 
 use crate::harness::{
-    assert_sheds_idle_connections, coracle, coracle_binary, failure, output, spawn_until_line, start_server,
-    url_of,
+    Cluster, assert_sheds_idle_connections, coracle, coracle_binary, failure, output, spawn_until_line,
 };
 
 /// Sends a plain HTTP request to the server in a URL printed by `coracle ui`. Returns the raw response.
@@ -34,24 +33,22 @@ fn signs_in(url: &str) -> bool {
 
 #[test]
 fn ui_login_url_is_single_use_and_port_requires_credentials() {
-    let data = tempfile::tempdir().unwrap();
     let files = tempfile::tempdir().unwrap();
-    let mut command = coracle(data.path(), &["server", "--port", "0", "--peer-port", "0", "--console-dir"]);
-    command.arg(files.path());
-    let _server = spawn_until_line(command, "console: ");
-    assert!(failure(data.path(), &["ui", "--no-open"]).contains("the web console is unavailable"));
+    let cluster = Cluster::start().agents(0).path_flag("--console-dir", files.path()).launch().unwrap();
+    assert!(failure(cluster.data_dir(), &["ui", "--no-open"]).contains("the web console is unavailable"));
     std::fs::write(files.path().join("index.html"), "<!doctype html>").unwrap();
 
-    let server = url_of(data.path());
-    let local = output(data.path(), &["ui", "--no-open"]);
+    let server = cluster.url();
+    let local = output(cluster.data_dir(), &["ui", "--no-open"]);
     assert!(local.starts_with(&server.replace("https:", "http:")), "{local}");
     assert!(signs_in(&local) && !signs_in(&local));
     assert!(
-        output(data.path(), &["ui", "--no-open", "--direct"]).starts_with(&format!("{server}/ui/#code="))
+        output(cluster.data_dir(), &["ui", "--no-open", "--direct"])
+            .starts_with(&format!("{server}/ui/#code="))
     );
 
     let (_forwarder, forwarded) =
-        spawn_until_line(coracle(data.path(), &["ui", "--no-open", "--port", "0"]), "");
+        spawn_until_line(coracle(cluster.data_dir(), &["ui", "--no-open", "--port", "0"]), "");
     assert_ne!(forwarded.split('#').next(), local.split('#').next());
     assert!(signs_in(&forwarded));
     let secrets = send(&forwarded, "GET /api/v1/secrets", "");
@@ -66,9 +63,8 @@ fn ui_login_url_is_single_use_and_port_requires_credentials() {
 
 #[test]
 fn serves_embedded_console_or_build_instructions() {
-    let data = tempfile::tempdir().unwrap();
-    let (_server, url) = start_server(data.path(), &[]);
-    let local = url.replace("https:", "http:");
+    let cluster = Cluster::shared();
+    let local = cluster.url().replace("https:", "http:");
     let page = send(&local, "GET /ui/", "");
     if !coracle_console::EMBEDDED.is_empty() {
         let script = page.split('"').find(|text| text.starts_with("/ui/assets/") && text.ends_with(".js"));
@@ -80,10 +76,11 @@ fn serves_embedded_console_or_build_instructions() {
 
 #[test]
 fn disabling_console_disables_plain_http() {
-    let data = tempfile::tempdir().unwrap();
-    let _server = start_server(data.path(), &["--no-console"]);
-    assert!(failure(data.path(), &["ui", "--no-open"]).contains("failed to sign in to the web console"));
-    let url = url_of(data.path()).replace("https:", "http:");
+    let cluster = Cluster::start().agents(0).flag("--no-console").launch().unwrap();
+    assert!(
+        failure(cluster.data_dir(), &["ui", "--no-open"]).contains("failed to sign in to the web console")
+    );
+    let url = cluster.url().replace("https:", "http:");
     assert!(!send(&url, "GET /ui/api/config", "").starts_with("HTTP"));
 }
 

@@ -6,8 +6,9 @@ use std::path::Path;
 
 use anyhow::ensure;
 use coracle_testkit::eventually;
+use serde_json::Value;
 
-use crate::harness::{Process, coracle, failure, output};
+use crate::harness::{Cluster, coracle, failure, output};
 
 const OBJECTS: &str = "
 apiVersion: v1
@@ -46,24 +47,25 @@ fn doctor_reports_port_in_use_and_invalid_directory() {
 
 #[tokio::test]
 async fn a_broken_cluster_is_dumped_without_its_secrets() {
-    let dir = tempfile::tempdir().unwrap();
-    let data = dir.path().join("data");
-    let manifest = dir.path().join("objects.yaml");
-    std::fs::write(&manifest, OBJECTS).unwrap();
-    let mut up = coracle(&data, &["up", "--port", "0", "--node-ip", "auto", "-o", "json", "-f"]);
-    let _cluster = Process::start(up.arg(manifest));
-    let report = doctor(&data, &[]).1;
+    let builder = Cluster::start().persistent().file("objects.yaml", OBJECTS);
+    let cluster = builder.flags(&["-f", "objects.yaml"]).await.unwrap();
+    let data = cluster.data_dir();
+    let report = doctor(data, &[]).1;
     assert!(report.contains("ready nodes: 1") && report.contains("in sync with the API server"), "{report}");
-    let mut by_kubeconfig = coracle(&data, &["doctor"]);
+    let mut by_kubeconfig = coracle(data, &["doctor"]);
     by_kubeconfig.env_remove("CORACLE_DATA_DIR").env("KUBECONFIG", data.join("kubeconfig"));
     let report = String::from_utf8(by_kubeconfig.output().unwrap().stdout).unwrap();
     assert!(report.contains("ready nodes: 1") && !report.contains(" ports "), "{report}");
 
-    let dump = dir.path().join("dump");
+    // A dump is too expensive to wait with.
+    let has_crashed =
+        |pod: &Value| pod["status"]["containerStatuses"][0]["lastState"]["terminated"].is_object();
+    cluster.until_object("/api/v1/namespaces/default/pods/crashing", has_crashed).await.unwrap();
+    let dump = cluster.path("dump");
     let arguments = ["debug", "dump", "--output", dump.to_str().unwrap()];
     let dumped = eventually("a complete dump", || async {
         let _ = std::fs::remove_dir_all(&dump);
-        output(&data, &arguments);
+        output(data, &arguments);
         for (file, expected) in [
             ("logs/default/crashing/c.previous.log", "last words"),
             ("events.txt", "Scheduled Pod default/crashing"),
@@ -82,7 +84,7 @@ async fn a_broken_cluster_is_dumped_without_its_secrets() {
         grep.args(["-rq", "-e", "hunter2", "-e", "aHVudGVyMg"]).arg(&dump).status().unwrap().code(),
         Some(1)
     );
-    assert!(failure(&data, &arguments).contains("is not empty"));
+    assert!(failure(data, &arguments).contains("is not empty"));
 }
 
 #[test]

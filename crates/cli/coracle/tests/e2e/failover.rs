@@ -15,25 +15,31 @@ use k8s_openapi::api::core::v1::{ConfigMap, Event, Node, Pod};
 use kube::Api;
 use kube::api::{ListParams, PostParams};
 use rustix::process::Signal;
-use serde_json::json;
+use serde_json::{Value, json};
 
 use crate::harness::{
-    Process, TIMEOUT, agent_token, client_of, coracle, in_own_network, output, spawn_agent, spawn_until_line,
-    start_server, unique_ip, url_of, wait_for_pod,
+    Cluster, Process, SERVERS, TIMEOUT, client_of, coracle, in_own_network, output, spawn_until_line, url_of,
 };
 
 /// Delay between two writes of the background load.
-const WRITE_INTERVAL: Duration = Duration::from_millis(5);
+const WRITE_INTERVAL: Duration = Duration::from_millis(50);
 
 /// How long a server is partitioned from its nodes: 10 s of continued Lease renewals, the 50 s grace period,
 /// one monitor pass, and time for any evictions.
 const PARTITION_DURATION: Duration = Duration::from_secs(78);
 
-/// A pod that serves HTTP.
-fn pod(name: &str, node: &str) -> Pod {
-    let container = json!({"name": "c", "image": "coracle.local/samples/hello:latest"});
-    let spec = json!({"nodeName": node, "containers": [container]});
-    serde_json::from_value(json!({"metadata": {"name": name}, "spec": spec})).unwrap()
+const NODES: [&str; 2] = ["a", "b"];
+
+/// Runs a pod that serves HTTP on each of [`NODES`].
+async fn run_pods(cluster: &Cluster, tolerations: &Value) {
+    for node in NODES {
+        let container = json!({"name": "c", "image": "coracle.local/samples/hello:latest"});
+        let spec = json!({"nodeName": node, "containers": [container], "tolerations": tolerations});
+        let name = format!("on-{node}");
+        let pod = json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": name}, "spec": spec});
+        cluster.apply_eventually(&pod.to_string()).await.unwrap();
+        cluster.ready_pod("default", &name).await.unwrap();
+    }
 }
 
 /// Drops every packet of the connections to `port` that are open now; new ones work.
@@ -135,49 +141,38 @@ fn replaces_dead_connections() {
 }
 
 /// If all nodes appear dead, the server's own link is the more likely cause.
-#[test]
-fn partitioned_server_evicts_no_pods() {
+#[tokio::test]
+async fn partitioned_server_evicts_no_pods() {
     if !in_own_network("failover::partitioned_server_evicts_no_pods") {
         return;
     }
-    let dir = tempfile::tempdir().unwrap();
-    let server_dir = dir.path().join("server");
-    let (_server, url) = start_server(&server_dir, &[]);
-    let token = agent_token(&server_dir);
-    let _agents = ["a", "b"].map(|name| {
-        let ip = if name == "a" { "127.0.0.21" } else { "127.0.0.22" };
-        spawn_agent(&dir.path().join(name), name, ip, &["--server", &url, "--token", &token])
-    });
-    let runtime = tokio::runtime::Runtime::new().unwrap();
-    let before = runtime.block_on(async {
-        let pods: Api<Pod> = Api::default_namespaced(client_of(&server_dir).await);
-        for node in ["a", "b"] {
-            let mut pod = pod(&format!("on-{node}"), node);
-            // With this toleration the pod is evicted as soon as its node is tainted unreachable.
-            let toleration = json!([{"key": "node.kubernetes.io/unreachable", "operator": "Exists",
-                "effect": "NoExecute", "tolerationSeconds": 0}]);
-            pod.spec.as_mut().unwrap().tolerations = serde_json::from_value(toleration).unwrap();
-            pods.create(&PostParams::default(), &pod).await.unwrap();
-            wait_for_pod(&server_dir, &format!("on-{node}")).await;
-        }
-        pod_restarts(&server_dir).await.unwrap()
-    });
+    let cluster = Cluster::machines();
+    let _server = cluster.launch_server(&[]);
+    let data = cluster.data_dir();
+    let token = cluster.token();
+    let _agents = NODES.map(|name| cluster.launch_agent(name, &token, &[]));
+    // With this toleration a pod is evicted as soon as its node is tainted unreachable.
+    let tolerations = json!([{"key": "node.kubernetes.io/unreachable", "operator": "Exists",
+        "effect": "NoExecute", "tolerationSeconds": 0}]);
+    run_pods(&cluster, &tolerations).await;
+    let before = pod_restarts(data).await.unwrap();
+
+    let url = cluster.url();
     let port = url.rsplit_once(':').unwrap().1;
     let rules = format!(
         "add table ip cut; add chain ip cut in {{ type filter hook input priority 0; }}; \
          add rule ip cut in tcp dport {port} drop; add rule ip cut in tcp sport {port} drop"
     );
     assert!(Command::new("nft").arg(rules).status().unwrap().success());
-    std::thread::sleep(PARTITION_DURATION);
+    tokio::time::sleep(PARTITION_DURATION).await;
     assert!(Command::new("nft").arg("delete table ip cut").status().unwrap().success());
-    runtime.block_on(async {
-        tokio::join!(wait_for_heartbeat(&server_dir, "a"), wait_for_heartbeat(&server_dir, "b"));
-        let events: Api<Event> = Api::default_namespaced(client_of(&server_dir).await);
-        let events = events.list(&ListParams::default()).await.unwrap();
-        let reasons: BTreeSet<_> = events.into_iter().filter_map(|event| event.reason).collect();
-        assert!(reasons.contains("EvictionsStopped"), "{reasons:?}");
-        assert_eq!(pod_restarts(&server_dir).await.unwrap(), before);
-    });
+
+    tokio::join!(wait_for_heartbeat(data, "a"), wait_for_heartbeat(data, "b"));
+    let events: Api<Event> = Api::default_namespaced(client_of(data).await);
+    let events = events.list(&ListParams::default()).await.unwrap();
+    let reasons: BTreeSet<_> = events.into_iter().filter_map(|event| event.reason).collect();
+    assert!(reasons.contains("EvictionsStopped"), "{reasons:?}");
+    assert_eq!(pod_restarts(data).await.unwrap(), before);
 }
 
 /// Creates ConfigMaps round-robin across the servers, retrying each until one accepts it. Returns the names
@@ -250,40 +245,22 @@ async fn wait_for_heartbeat(data: &Path, node: &str) {
 
 #[test]
 fn survives_failure_of_each_server() {
-    let dir = tempfile::tempdir().unwrap();
-    let servers = [1, 2, 3].map(|n| dir.path().join(format!("m{n}")));
-    // Use unique addresses, so that a restarted server can rebind its ports.
-    let addresses = [(); 3].map(|()| unique_ip().to_string());
-    let start = |index: usize, more: &[&str]| {
-        let own = ["server", "--bind-address", &addresses[index], "--port", "6443", "--peer-port", "2380"];
-        Process::start(&mut coracle(&servers[index], &[&own, more].concat()))
-    };
+    let cluster = Cluster::machines();
+    let servers = SERVERS.map(|name| cluster.data(name));
+    let start =
+        |index: usize, flags: &[&str]| Process::start(&mut cluster.server_command(SERVERS[index], flags));
     let first = start(0, &[]);
-    let url = url_of(&servers[0]);
+    let url = cluster.url();
     let token = output(&servers[0], &["join-token"]);
     let join = ["--join", &url, "--token", &token];
     let mut processes = [first, start(1, &join), start(2, &join)];
     // Agents are configured with only one server.
-    let token = agent_token(&servers[0]);
-    let agents = ["a", "b"].map(|name| {
-        let ip = if name == "a" { "127.0.0.21" } else { "127.0.0.22" };
-        spawn_agent(&dir.path().join(name), name, ip, &["--server", &url, "--token", &token])
-    });
+    let token = cluster.token();
+    let _agents = NODES.map(|name| cluster.launch_agent(name, &token, &[]));
 
     let runtime = tokio::runtime::Runtime::new().unwrap();
-    let pods = async {
-        for node in ["a", "b"] {
-            let pods: Api<Pod> = Api::default_namespaced(client_of(&servers[0]).await);
-            eventually("the pod to be taken", || async {
-                Ok(pods.create(&PostParams::default(), &pod(&format!("on-{node}"), node)).await?)
-            })
-            .await
-            .unwrap();
-            wait_for_pod(&servers[0], &format!("on-{node}")).await;
-        }
-        cluster_state(&servers[0]).await.unwrap()
-    };
-    let before = runtime.block_on(pods);
+    runtime.block_on(run_pods(&cluster, &json!([])));
+    let before = runtime.block_on(cluster_state(&servers[0])).unwrap();
     let stop = AtomicBool::new(false);
     let written = std::thread::scope(|scope| {
         let load = scope.spawn(|| {
@@ -309,5 +286,4 @@ fn survives_failure_of_each_server() {
         }
         assert_eq!(cluster_state(&servers[0]).await.unwrap(), before);
     });
-    drop(agents);
 }

@@ -10,7 +10,7 @@ const NODE: &str = "/api/v1/nodes/edge";
 async fn device_keeps_its_name_and_ranges_without_its_address() -> Result<()> {
     let cluster = Cluster::machines();
     let ranges = ["--cluster-cidr=172.20.0.0/16", "--service-cidr=172.21.0.0/24"];
-    let server = Process::try_start(cluster.server_command("server-1", &[]).args(ranges))?;
+    let server = cluster.launch_server(&ranges);
     let flags = ["--node-label=site=a", "--node-taint=sensor=yes:NoSchedule"];
     let agent = cluster.launch_agent("edge", &cluster.token(), &flags);
     let node = cluster.ready(NODE).await?;

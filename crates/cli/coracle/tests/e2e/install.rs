@@ -6,9 +6,7 @@ use std::process::Command;
 
 use coracle_test_support::{isolated, tool};
 
-use crate::harness::{
-    Shell, Steps, agent_token, coracle, coracle_binary, failure, spawn_until_line, start_server, stdout,
-};
+use crate::harness::{Cluster, Shell, Steps, coracle, coracle_binary, failure, spawn_until_line, stdout};
 
 /// Installs below `root` and returns the unit's path.
 fn install(root: &Path, flags: &[&str]) -> String {
@@ -28,17 +26,16 @@ fn analyze(root: &Path, arguments: &[&str], unit: &str) {
 
 #[test]
 fn system_service_is_hardened_and_protects_token() {
-    let data = tempfile::tempdir().unwrap();
     let root = tempfile::tempdir().unwrap();
     let root = root.path();
-    let (_server, url) = start_server(data.path(), &[]);
-    let token = agent_token(data.path());
+    // The command does not contact the server.
+    let token = format!("c1.{}.abcdef.0123456789abcdef", "A".repeat(43));
     let nowhere = ["agent", "install", "--system", "--root", root.to_str().unwrap()];
     assert!(failure(&root.join("empty"), &nowhere).contains("--token"));
     let too_long = [&nowhere[..], &["--heartbeat-interval=5m"]].concat();
     assert!(failure(&root.join("empty"), &too_long).contains("invalid --heartbeat-interval"));
 
-    let joins = ["--system", "--server", &url, "--token", &token];
+    let joins = ["--system", "--server", "https://127.0.0.1:1", "--token", &token];
     let plain = install(root, &joins);
     analyze(root, &["verify"], &plain);
     // The exposure score is out of 100; an unhardened unit scores 96.
@@ -96,11 +93,12 @@ fn server_service_is_hardened_and_protects_backup_credentials() {
 
 #[test]
 fn user_service_joins_cluster() {
-    let data = tempfile::tempdir().unwrap();
     let root = tempfile::tempdir().unwrap();
     let root = root.path();
-    let (_server, url) = start_server(data.path(), &[]);
-    let token = agent_token(data.path());
+    let cluster = Cluster::machines();
+    let _server = cluster.launch_server(&[]);
+    let url = cluster.url();
+    let token = cluster.token();
     let flags = "--user --data-dir=state --node-name=edge --gateway-http-port=0 --gateway-https-port=0";
     let flags: Vec<&str> = flags.split(' ').chain(["--server", &url, "--token", &token]).collect();
     let unit = install(root, &flags);

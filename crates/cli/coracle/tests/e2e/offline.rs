@@ -1,14 +1,14 @@
 //! Tests of an autonomous device that runs out of disk space while it is offline.
 
 use std::fs;
-use std::process::{Command, Stdio};
+use std::process::Command;
 
 use anyhow::{Result, ensure};
 use coracle_test_support::{skip, tool};
 use coracle_testkit::eventually;
 use tokio::net::TcpStream;
 
-use crate::harness::{Cluster, Process, coracle_binary, get_web};
+use crate::harness::{Cluster, Process, get_web, wrap};
 
 const DISK_BYTES: usize = 64 << 20;
 /// The pod needs its volume, its init container and its old address to answer at the node port.
@@ -44,14 +44,14 @@ async fn offline_device_restarts_evicted_pod_when_the_disk_has_space_again() -> 
     let server = cluster.launch_server(&[]);
     let data = cluster.data("edge");
     fs::create_dir(&data)?;
-    let mut command = Command::new(unshare);
     let mount =
         format!(r#"mount -t tmpfs -o size={DISK_BYTES},mode=700 none "$CORACLE_DATA_DIR" && exec "$@""#);
-    command.args(["-Urm", "sh", "-c", &mount, "sh", coracle_binary(), "agent", "--autonomous"]);
-    command.args(["--node-name", "edge", "--node-ip", &cluster.ip("edge"), "--server", &cluster.url()]);
-    command.args(["--token", &cluster.device_token(&[]), "--eviction-hard=nodefs.available<50%"]);
-    command.arg("--eviction-pressure-transition-period=1s").env("CORACLE_DATA_DIR", &data);
-    let agent = Process::try_start(command.stderr(Stdio::piped()))?;
+    let flags =
+        ["--autonomous", "--eviction-hard=nodefs.available<50%", "--eviction-pressure-transition-period=1s"];
+    let mut command =
+        wrap(&["unshare", "-Urm", "sh", "-c", &mount, "sh"], &cluster.agent_command("edge", &flags));
+    command.args(["--server", &cluster.url(), "--token", &cluster.device_token(&[])]);
+    let agent = Process::try_start(&mut command)?;
     let disk = format!("/proc/{}/root{}", agent.pid().as_raw_nonzero(), data.display());
     cluster.untaint("edge").await?;
     cluster.apply_eventually(WORKLOAD).await?;

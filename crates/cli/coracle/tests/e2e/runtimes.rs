@@ -2,24 +2,18 @@
 
 use std::convert::Infallible;
 use std::path::Path;
-use std::time::Duration;
 
+use anyhow::{Context as _, Result};
 use bytes::Bytes;
 use http_body_util::{Either, Empty};
 use hyper::body::Incoming;
 use hyper::service::service_fn;
 use hyper::{Request, Response, client, server};
 use hyper_util::rt::{TokioExecutor, TokioIo};
-use k8s_openapi::api::core::v1::Pod;
-use k8s_openapi::jiff::Timestamp;
-use kube::Api;
-use kube::api::PostParams;
 use serde_json::json;
 use tokio::net::{UnixListener, UnixStream};
 
-use crate::harness::{
-    TIMEOUT, agent_token, client_of, spawn_agent, start_runtime, start_server, wait_until_ready,
-};
+use crate::harness::{Cluster, Process, TIMEOUT};
 
 /// gRPC's `UNIMPLEMENTED`.
 const UNIMPLEMENTED: &str = "12";
@@ -48,25 +42,24 @@ async fn without_events(listener: UnixListener, socket: &Path) {
     }
 }
 
-#[test]
-fn polls_runtime_without_event_support() {
-    let dir = tempfile::tempdir().unwrap();
-    let server_dir = dir.path().join("server");
-    let worker = dir.path().join("worker");
-    let (_server, url) = start_server(&server_dir, &[]);
-    let token = agent_token(&server_dir);
-    let (_runtime, socket) = start_runtime(dir.path(), &server_dir, "127.0.0.12");
+#[tokio::test]
+async fn polls_runtime_without_event_support() -> Result<()> {
+    let cluster = Cluster::machines();
+    let _server = cluster.launch_server(&[]);
+    let (_runtime, socket) = cluster.launch_runtime("edge");
 
-    let tokio = tokio::runtime::Runtime::new().unwrap();
-    let less = dir.path().join("less.sock");
-    let listener = tokio.block_on(async { UnixListener::bind(&less) }).unwrap();
-    tokio.spawn(async move { without_events(listener, socket.trim_start_matches("unix://").as_ref()).await });
+    let less = cluster.path("less.sock");
+    let listener = UnixListener::bind(&less)?;
+    tokio::spawn(
+        async move { without_events(listener, socket.trim_start_matches("unix://").as_ref()).await },
+    );
 
-    let endpoint = format!("unix://{}", less.display());
-    let join = ["--container-runtime-endpoint", &endpoint, "--server", &url, "--token", &token];
-    let started_at = Timestamp::now();
-    let _agent = spawn_agent(&worker, "edge", "127.0.0.12", &join);
-    wait_until_ready(&server_dir, started_at);
+    // Waiting for the agent's output would block the proxy.
+    let endpoint = format!("--container-runtime-endpoint=unix://{}", less.display());
+    let mut agent =
+        cluster.agent_command("edge", &[&endpoint, "--server", &cluster.url(), "--token", &cluster.token()]);
+    let _agent = Process::spawn(&mut agent);
+    cluster.ready("/api/v1/nodes/edge").await?;
 
     let container = json!({
         "name": "c",
@@ -74,27 +67,22 @@ fn polls_runtime_without_event_support() {
         "command": ["sh", "-c", "until test -e /gate/open; do sleep 0.05; done"],
         "volumeMounts": [{"name": "gate", "mountPath": "/gate"}],
     });
-    let pod = json!({"metadata": {"name": "brief"}, "spec": {
+    let pod = json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "brief"}, "spec": {
         "restartPolicy": "Never", "containers": [container], "volumes": [{"name": "gate", "emptyDir": {}}]}});
-    tokio.block_on(async {
-        let client = client_of(&server_dir).await;
-        let pods: Api<Pod> = Api::default_namespaced(client);
-        let created =
-            pods.create(&PostParams::default(), &serde_json::from_value(pod).unwrap()).await.unwrap();
-        let reach = async |phase: &str| {
-            while pods.get("brief").await.unwrap().status.unwrap().phase.as_deref() != Some(phase) {
-                tokio::time::sleep(Duration::from_millis(100)).await;
-            }
-        };
-        let started = tokio::time::timeout(TIMEOUT, reach("Running")).await;
-        started.expect("the container did not start");
+    cluster.apply_eventually(&pod.to_string()).await?;
+    let reach = async |phase: &str| {
+        cluster
+            .until_object("/api/v1/namespaces/default/pods/brief", |pod| pod["status"]["phase"] == phase)
+            .await
+    };
+    let running = reach("Running").await?;
 
-        // The container exits only after the kubelet has reported it as running.
-        let pod_dir = worker.join("edge/kubelet/pods").join(created.metadata.uid.unwrap());
-        std::fs::write(pod_dir.join("kubernetes.io~empty-dir~gate/open"), "").unwrap();
+    // The container exits only after the kubelet has reported it as running.
+    let uid = running["metadata"]["uid"].as_str().context("the pod has no UID")?;
+    let pod_dir = cluster.data("edge").join("edge/kubelet/pods").join(uid);
+    std::fs::write(pod_dir.join("kubernetes.io~empty-dir~gate/open"), "")?;
 
-        // Stay below the full relist, which happens every minute anyway.
-        let exited = tokio::time::timeout(TIMEOUT / 3, reach("Succeeded")).await;
-        exited.expect("the kubelet did not detect the container's exit");
-    });
+    // Stay below the full relist, which happens every minute anyway.
+    let exited = tokio::time::timeout(TIMEOUT / 3, reach("Succeeded")).await;
+    exited.context("the kubelet did not detect the container's exit")?.map(drop)
 }

@@ -9,7 +9,7 @@ use rustix::process::Signal;
 use serde_json::json;
 
 use crate::harness::{
-    Process, TIMEOUT, client_of, coracle, failure, output, retry, start_server, try_stdout,
+    Cluster, Process, TIMEOUT, client_of, coracle, expect_exit, failure, output, retry, try_stdout,
 };
 
 /// Retries a command until it succeeds and returns its output.
@@ -60,15 +60,17 @@ fn assert_controllers_run(data: &Path) {
 
 #[test]
 fn three_servers_survive_member_loss_and_replacement() {
-    let dir = tempfile::tempdir().unwrap();
-    let at = |n: usize| dir.path().join(format!("m{n}"));
-    let (mut first, first_url) = start_server(&at(1), &["--name", "m1"]);
+    let cluster = Cluster::machines();
+    let name = |n: usize| format!("server-{n}");
+    let at = |n: usize| cluster.data(&name(n));
+    let mut first = cluster.launch_server(&[]);
     let token = eventually(&at(1), &["join-token"]).trim().to_owned();
-    let join = |n: usize, url: &str| {
-        start_server(&at(n), &["--name", &format!("m{n}"), "--join", url, "--token", &token])
+    let join = |n: usize, through: usize| {
+        let flags = ["--join", &cluster.url_of(through - 1), "--token", &token];
+        Process::start(&mut cluster.server_command(&name(n), &flags))
     };
-    let (second, second_url) = join(2, &first_url);
-    let (third, third_url) = join(3, &second_url);
+    let second = join(2, 1);
+    let third = join(3, 2);
     assert_eq!((members(&at(3), "leader").len(), members(&at(3), "voter").len()), (1, 2));
 
     // A write to one server is visible on another.
@@ -84,49 +86,43 @@ fn three_servers_survive_member_loss_and_replacement() {
 
     // It can rejoin, or be removed and replaced.
     drop(first);
-    let (mut back, _) = start_server(&at(1), &[]);
+    let mut back = cluster.launch_server(&[]);
     assert_eq!(eventually(&at(1), &["join-token", "list"]).lines().count(), 4);
     assert!(back.stop_with(Signal::TERM).success());
     eventually(&at(2), &["admin", "store", "member", "remove", &dead]);
-    let (fourth, _) = join(4, &third_url);
+    let fourth = join(4, 3);
     assert_eq!(members(&at(4), "voter").len(), 2);
     let all = eventually(&at(4), &["admin", "store", "member", "list"]);
     assert!(!all.contains(&dead), "{all}");
 
     // Stopping the leader cleanly fails no write.
-    let mut servers = [("m2", second), ("m3", third), ("m4", fourth)];
+    let mut servers = [("server-2", second), ("server-3", third), ("server-4", fourth)];
     let leader_name = members_with_names(&at(4), "leader").remove(0).1;
-    let other = if leader_name == "m4" { 3 } else { 4 };
+    let other = if leader_name == "server-4" { 3 } else { 4 };
     let leader = servers.iter_mut().find(|(name, _)| *name == leader_name).unwrap();
     stop_cleanly(&mut leader.1, &at(other));
     let tokens = eventually(&at(other), &["join-token", "list"]).lines().count();
     drop(servers);
 
     // All servers restart together with their data intact.
-    let again: Vec<_> = [2, 3, 4]
-        .map(|n| {
-            let data = at(n);
-            std::thread::spawn(move || start_server(&data, &[]))
-        })
-        .into_iter()
-        .map(|starting| starting.join().unwrap())
-        .collect();
+    let again = [2, 3, 4].map(|n| Process::spawn(&mut cluster.server_command(&name(n), &[])));
+    assert!(again.iter().all(|server| server.has_started().unwrap()));
     assert_eq!(eventually(&at(3), &["join-token", "list"]).lines().count(), tokens);
-    drop(again);
 }
 
 #[test]
 fn rejected_join_reports_reason() {
-    let dir = tempfile::tempdir().unwrap();
-    let one = dir.path().join("a");
-    let other = dir.path().join("b");
-    let new = dir.path().join("c");
-    let (server, server_url) = start_server(&one, &[]);
-    let stranger = start_server(&other, &[]);
-    let token = eventually(&one, &["join-token"]).trim().to_owned();
+    let cluster = Cluster::machines();
+    let [one, other, new] = ["server-1", "stranger", "new"].map(|name| cluster.data(name));
+    let stranger = Process::start(&mut cluster.server_command("stranger", &[]));
     let foreign = eventually(&other, &["join-token"]).trim().to_owned();
+    drop(stranger);
+
+    let _server = cluster.launch_server(&[]);
+    let server_url = cluster.url();
+    let token = eventually(&one, &["join-token"]).trim().to_owned();
     let with = |url: &str, token: &str| {
-        failure(&new, &["server", "--port", "0", "--peer-port", "0", "--join", url, "--token", token])
+        expect_exit(1, &mut cluster.server_command("new", &["--join", url, "--token", token])).1
     };
     assert!(with(&server_url, "abc").contains("invalid join token"));
     assert!(with("http://127.0.0.1:1", &token).contains("https://"));
@@ -137,17 +133,15 @@ fn rejected_join_reports_reason() {
     eventually(&one, &["join-token", "revoke", &id]);
     assert!(with(&server_url, &token).contains("Unauthorized"));
     assert!(!new.join("store").exists(), "a failed join should leave no files");
-    drop((server, stranger));
 }
 
 #[test]
 fn backup_of_a_stopped_server_is_complete() {
-    let dir = tempfile::tempdir().unwrap();
-    let old = dir.path().join("old");
-    let new = dir.path().join("new");
-    let file = dir.path().join("backup.tar");
+    let cluster = Cluster::machines();
+    let [old, new] = ["server-1", "new"].map(|name| cluster.data(name));
+    let file = cluster.path("backup.tar");
     let file = file.to_str().unwrap();
-    let (mut server, _) = start_server(&old, &[]);
+    let mut server = cluster.launch_server(&[]);
     eventually(&old, &["join-token"]);
     assert!(server.stop_with(Signal::TERM).success());
     eventually(&old, &["backup", "create", "--output", file]);
@@ -155,7 +149,7 @@ fn backup_of_a_stopped_server_is_complete() {
     assert!(failure(&old, &["backup", "restore", file]).contains("new directory"));
     eventually(&new, &["backup", "restore", file]);
     // Tokens are Secrets, encrypted with the old cluster's keys.
-    let restored = start_server(&new, &[]);
+    let restored = Process::start(&mut cluster.server_command("new", &[]));
     assert_eq!(eventually(&new, &["join-token", "list"]).lines().count(), 2);
     drop(restored);
 

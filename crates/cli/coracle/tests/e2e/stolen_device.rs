@@ -3,20 +3,15 @@
 //! [`StolenDevice`] runs the attacks against any cluster that has an ordinary node with a gateway.
 
 use std::fs;
-use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use coracle_client::node_lease;
-use coracle_pki::{Credential, tls};
 use coracle_testkit::eventually;
 use serde_json::{Value, json};
 use tokio_util::task::AbortOnDropHandle;
 
-use crate::harness::{
-    Cluster, Process, client_of, coracle, device_token, expect_exit, output, ready_condition, send_json,
-    url_of,
-};
+use crate::harness::{Cluster, Process, coracle, expect_exit, output, send_json};
 
 const NAME: &str = "stolen";
 /// The path of the stolen device's Node.
@@ -38,29 +33,22 @@ pub(crate) struct StolenDevice {
 }
 
 impl StolenDevice {
-    /// Joins a device to the cluster whose kubeconfig is in `server_data`, stops its agent, and takes its key.
-    pub(crate) async fn steal(server_data: &Path) -> Result<Self> {
-        tls::install();
-        let admin = client_of(server_data).await;
-        let dir = tempfile::tempdir()?;
-        let url = url_of(server_data);
-        let token = device_token(server_data, &["--namespaces", OWN, "--node-label=site=a"]);
-        let join = ["agent", "--autonomous", "--node-name", NAME, "--server", &url, "--token", &token];
-        let agent = Process::try_start(coracle(dir.path(), &join).args(NO_GATEWAY_PORTS))?;
-        let ready = until(&admin, NODE, |node| ready_condition(node)["status"] == "True").await?;
+    /// Joins a device to the cluster, stops its agent, and takes its key.
+    pub(crate) async fn steal(cluster: &Cluster) -> Result<Self> {
+        let token = cluster.device_token(&["--namespaces", OWN, "--node-label=site=a"]);
+        let join = ["--autonomous", "--server", &cluster.url(), "--token", &token];
+        let agent = Process::try_start(cluster.outbound_agent_command(NAME, &join).args(NO_GATEWAY_PORTS))?;
+        let ready = cluster.ready(NODE).await?;
         drop(agent);
 
-        let read = |file: &str| fs::read_to_string(dir.path().join(NAME).join("pki").join(file));
-        let key = Credential { cert_pem: read("client.crt")?, key_pem: read("client.key")? };
-        let tls = tls::client(Some(&key), &read("ca.crt")?)?;
-        let servers = coracle_client::ApiServers::new(&[url])?;
-        let node = coracle_client::remote_with_tls(&servers, tls.clone(), None, "test")?;
+        let key = cluster.credential(NAME);
+        let node = cluster.client_with(Some(&key), None);
         let uid = ready["metadata"]["uid"].as_str().context("the Node has no UID")?.to_owned();
         Ok(Self {
-            admin,
+            admin: cluster.client(),
             _heartbeats: AbortOnDropHandle::new(tokio::spawn(send_heartbeats(node.clone(), uid))),
             node,
-            proxy: coracle_client::remote_impersonating(&servers, tls, "system:kube-proxy", "test")?,
+            proxy: cluster.client_with(Some(&key), Some("system:kube-proxy")),
         })
     }
 
@@ -258,7 +246,7 @@ async fn a_stolen_device_harms_only_itself() -> Result<()> {
     let cluster = Cluster::machines();
     let _server = cluster.launch_server(&[]);
     let _agent = cluster.launch_agent("cloud", &cluster.token(), &NO_GATEWAY_PORTS);
-    let device = StolenDevice::steal(&cluster.data("server-1")).await?;
+    let device = StolenDevice::steal(&cluster).await?;
     device.attack().await?;
 
     let published = json!({"metadata": {"annotations": {"coracle.dev/public-address": "192.0.2.9"}}});

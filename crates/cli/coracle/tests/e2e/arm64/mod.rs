@@ -27,21 +27,21 @@ const APPLICATIONS: [(&str, &str, &str); 3] = [
 fn applications_run_in_confined_workers_across_an_upgrade() -> Result<()> {
     let Some(mut site) = Site::new().and_then(with_go).and_then(with_python) else { return Ok(()) };
     site.join("--compile-on-server")?;
-    let node = site.shell.try_sh(
+    let node = site.cluster.try_sh(
         r"kubectl get node device -o \
           'jsonpath={.status.nodeInfo.architecture} {.metadata.annotations.coracle\.dev/workload-confinement}'",
     )?;
     ensure!(node == "arm64 Full", "{node}");
 
-    std::fs::write(site.shell.path("hello.wasm"), HELLO)?;
-    site.shell.try_sh("coracle new go --language go && coracle new python --language python")?;
+    std::fs::write(site.cluster.path("hello.wasm"), HELLO)?;
+    site.cluster.try_sh("coracle new go --language go && coracle new python --language python")?;
     for (name, source, _) in APPLICATIONS {
-        site.shell.try_sh(&format!("{DEPLOY} {name} {source}"))?;
+        site.cluster.try_sh(&format!("{DEPLOY} {name} {source}"))?;
     }
     check_applications(&site)?;
 
     site.write_release(1)?;
-    site.shell.try_sh(UPGRADE)?;
+    site.cluster.try_sh(UPGRADE)?;
     site.wait_for_confirmation();
     site.wait_for_build("coracle-worker", 1)?;
     check_applications(&site)
@@ -55,11 +55,11 @@ fn forbidden_system_call_fails_in_a_worker() -> Result<()> {
     const ENOSYS: &str = "-38";
 
     let Some(mut site) = Site::new().and_then(with_go) else { return Ok(()) };
-    site.shell.write("inject.go", include_str!("inject.go"));
-    site.shell.try_sh("GOARCH=arm64 go build -o \"$DEVICE_FILES/inject\" inject.go")?;
+    site.cluster.write("inject.go", include_str!("inject.go"));
+    site.cluster.try_sh("GOARCH=arm64 go build -o \"$DEVICE_FILES/inject\" inject.go")?;
     site.join("")?;
-    std::fs::write(site.shell.path("hello.wasm"), HELLO)?;
-    site.shell.try_sh(&format!("{DEPLOY} rust hello.wasm"))?;
+    std::fs::write(site.cluster.path("hello.wasm"), HELLO)?;
+    site.cluster.try_sh(&format!("{DEPLOY} rust hello.wasm"))?;
 
     let worker = site.machine.run("pidof coracle-worker")?;
     let agent = site.machine.run(&format!("awk '/^PPid:/ {{ print $2 }}' /proc/{worker}/status"))?;
@@ -76,8 +76,8 @@ fn lack_of_memory_to_compile_names_the_remedy() -> Result<()> {
     let Some(mut site) = Site::new() else { return Ok(()) };
     site.join("")?;
     // Under emulation, an application of realistic size would take too long to exhaust the memory.
-    std::fs::write(site.shell.path("large.wasm"), exponential_component())?;
-    site.shell.try_sh(
+    std::fs::write(site.cluster.path("large.wasm"), exponential_component())?;
+    site.cluster.try_sh(
         r#"coracle image push large.wasm default/large:v1
            kubectl run large --image coracle.local/default/large:v1 --overrides \
              '{"spec": {"nodeName": "device", "tolerations": [{"key": "coracle.dev/device", "operator": "Exists"}]}}'"#,
@@ -104,7 +104,7 @@ fn check_applications(site: &Site) -> Result<()> {
 /// Prepares the shell to build Go. Returns `None` if the test must be skipped.
 fn with_go(mut site: Site) -> Option<Site> {
     for (name, value) in Go::find()?.environment {
-        site.shell.export(name, value);
+        site.cluster.shell.export(name, value);
     }
     Some(site)
 }
@@ -116,7 +116,7 @@ fn with_python(mut site: Site) -> Option<Site> {
         skip("wheels", "CORACLE_WHEELS is not set");
         return None;
     };
-    site.shell.export("PIP_NO_INDEX", "1");
-    site.shell.export("PIP_FIND_LINKS", wheels);
+    site.cluster.shell.export("PIP_NO_INDEX", "1");
+    site.cluster.shell.export("PIP_FIND_LINKS", wheels);
     Some(site)
 }

@@ -115,12 +115,12 @@ impl Sweep {
         site.join("--compile-on-server --allow-host-path --device serial=/dev/hvc0")?;
 
         let url = &broker.url;
-        site.shell.write(
+        site.cluster.write(
             "runtime-config.toml",
             &format!("[mqtt_outbox]\npath = '/data/outbox'\naddress = '{url}'\n"),
         );
-        std::fs::write(site.shell.path("sensor.wasm"), SENSOR)?;
-        site.shell.try_sh(&format!(
+        std::fs::write(site.cluster.path("sensor.wasm"), SENSOR)?;
+        site.cluster.try_sh(&format!(
             "kubectl create secret generic outbox --from-file runtime-config.toml
              {DEPLOY} sensor sensor.wasm --type worker --device serial --host-path /disk/sensor \
                --runtime-config outbox --env MQTT_ADDRESS={url} --env MQTT_TOPIC=readings"
@@ -157,7 +157,7 @@ impl Sweep {
                 // A cut during the trial rolls the upgrade back, and the command may not wait for an offline device.
                 command.child.wait()?;
                 self.check_device()?;
-                self.site.shell.try_sh(UPGRADE)?;
+                self.site.cluster.try_sh(UPGRADE)?;
                 self.site.wait_for_confirmation();
                 self.site.wait_for_build("coracle-worker", round)?;
             }
@@ -235,7 +235,7 @@ impl Sweep {
     }
 
     fn spawn(&self, command: &str) -> Process {
-        Process::spawn(&mut self.site.shell.script(&format!("exec {command}")))
+        Process::spawn(&mut self.site.cluster.script(&format!("exec {command}")))
     }
 
     /// Writes the application with a custom section that neither compression nor a delta can shorten.
@@ -243,7 +243,7 @@ impl Sweep {
         // The section's ID, its size of `PADDING_BYTES` in LEB128, and the length of its empty name.
         let mut module = [SENSOR, &[0, 0x80, 0x80, 0x80, 0x04, 0]].concat();
         module.extend((1..PADDING_BYTES).map(|_| self.random.random::<u8>()));
-        Ok(std::fs::write(self.site.shell.path("sensor.wasm"), module)?)
+        Ok(std::fs::write(self.site.cluster.path("sensor.wasm"), module)?)
     }
 
     /// Returns the value of the machine's traffic counter after a download of `bytes`, or a random part of it.

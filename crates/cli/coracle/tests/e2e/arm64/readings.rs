@@ -103,18 +103,18 @@ impl Broker {
         // `user` applies only to root.
         let config =
             format!("user root\nlistener {port} 127.0.0.1\nallow_anonymous true\nmax_queued_messages 0\n");
-        site.shell.write("broker.conf", &config);
-        let process = Process::spawn(&mut site.shell.script("exec mosquitto -c broker.conf"));
+        site.cluster.write("broker.conf", &config);
+        let process = Process::spawn(&mut site.cluster.script("exec mosquitto -c broker.conf"));
 
         let client = format!("-h 127.0.0.1 -p {port} -t readings -q 1");
         site.until(&format!("mosquitto_pub {client} --retain -m subscribed"), "");
         let subscriber = Process::spawn(
-            &mut site.shell.script(&format!("exec mosquitto_sub {client} -k 65535 > received")),
+            &mut site.cluster.script(&format!("exec mosquitto_sub {client} -k 65535 > received")),
         );
         site.until("cat received", "subscribed");
 
         let url = format!("mqtt://{HOST}:{port}");
-        Ok(Self { url, received: site.shell.path("received"), process, _subscriber: subscriber })
+        Ok(Self { url, received: site.cluster.path("received"), process, _subscriber: subscriber })
     }
 
     /// Stops responding, so that new readings exist only on the device.

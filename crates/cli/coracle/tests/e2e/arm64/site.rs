@@ -4,10 +4,9 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use coracle_test_support::{cache_variables, tool};
-use tempfile::TempDir;
 
 use super::machine::{HOST, Machine, STEP_TIMEOUT};
-use crate::harness::{Process, Shell, device_token, retry_within, start_server};
+use crate::harness::{Cluster, Process, retry_within};
 
 /// Deploys to the device. The application's name and source follow.
 pub(super) const DEPLOY: &str =
@@ -18,12 +17,10 @@ pub(super) const UPGRADE: &str =
 
 pub(super) struct Site {
     pub(super) machine: Machine,
-    /// The administrator's shell on the host.
-    pub(super) shell: Shell,
     /// The agent's flags that select the cluster.
     join_flags: String,
     _server: Process,
-    _home: TempDir,
+    pub(super) cluster: Cluster,
 }
 
 impl Site {
@@ -32,21 +29,25 @@ impl Site {
         tool("kubectl")?;
         tool("minisign")?;
         let machine = Machine::new()?;
-        let home = tempfile::tempdir().unwrap();
-        let data = home.path().join("server");
-        let (server, url) = start_server(&data, &["--tls-san", HOST]);
-        let join_flags =
-            format!("--server {} --token {}", url.replace("127.0.0.1", HOST), device_token(&data, &[]));
+        let mut cluster = Cluster::machines();
+        let server = cluster.launch_server(&[
+            "--bind-address=127.0.0.1",
+            "--port=0",
+            "--peer-port=0",
+            "--tls-san",
+            HOST,
+        ]);
+        let url = cluster.url_of(0).replace("127.0.0.1", HOST);
+        let join_flags = format!("--server {url} --token {}", cluster.device_token(&[]));
 
-        let mut shell = Shell::new(home.path(), &data.join("kubeconfig"));
-        shell.export("CORACLE_DATA_DIR", &data);
+        let shell = &mut cluster.shell;
         shell.export("DEVICE_FILES", machine.files());
         shell.export("no_proxy", "*");
         for (name, value) in cache_variables() {
             shell.export(name, value);
         }
         shell.sh("minisign -G -W -p \"$DEVICE_FILES/data/release.pub\" -s release.key");
-        Some(Self { machine, shell, join_flags, _server: server, _home: home })
+        Some(Self { machine, join_flags, _server: server, cluster })
     }
 
     /// Boots the machine with further agent `flags`, and waits until its node is Ready.
@@ -62,7 +63,7 @@ impl Site {
     /// Repeats a script on the host until it succeeds and prints `expected`.
     pub(super) fn until(&self, script: &str, expected: &str) {
         retry_within(STEP_TIMEOUT, Duration::from_secs(1), script, &mut || {
-            let printed = self.shell.try_sh(script)?;
+            let printed = self.cluster.try_sh(script)?;
             ensure!(printed.contains(expected), "expected {expected:?} in: {printed}");
             Ok(())
         });
@@ -79,7 +80,7 @@ impl Site {
     /// size of its tarball in bytes.
     pub(super) fn write_release(&self, build: u64) -> Result<u64> {
         let stem = format!("coracle-{}-aarch64-unknown-linux-gnu-agent", env!("CARGO_PKG_VERSION"));
-        let size = self.shell.try_sh(&format!(
+        let size = self.cluster.try_sh(&format!(
             "rm -rf release
              mkdir -p release/{stem}
              cd release

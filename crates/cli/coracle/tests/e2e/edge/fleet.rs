@@ -18,8 +18,7 @@ use super::{Kubectl, containing, may_run, until};
 use crate::appliance::files_below;
 use crate::corruption::Damage;
 use crate::harness::{
-    DiskFault, FaultyDisk, IGNORE_DISK_USAGE, Process, coracle, device_token, is_full_sweep, run_to_exit,
-    try_stdout,
+    Cluster, DiskFault, FaultyDisk, Process, coracle, is_full_sweep, run_to_exit, try_stdout,
 };
 
 const DEVICES: u8 = 4;
@@ -40,7 +39,8 @@ enum Release {
     MissingImage,
 }
 
-struct Device {
+struct Device<'a> {
+    cluster: &'a Cluster,
     name: String,
     disk: FaultyDisk,
     home: Home,
@@ -51,7 +51,7 @@ struct Device {
     running: Option<(Process, SimulatedDisk)>,
 }
 
-impl Device {
+impl Device<'_> {
     fn power_on(&mut self, flags: &[&str]) -> Result<()> {
         // The simulation keeps its records on the same disk.
         let fault = self.disk.fault();
@@ -59,15 +59,8 @@ impl Device {
         let disk = SimulatedDisk::power_on(&self.disk.data)?;
         self.disk.set_fault(fault);
 
-        let agent = coracle(&self.disk.data, &[]);
-        let mut command = self.home.device.command(agent.get_program());
-        command
-            .envs(agent.get_envs().filter_map(|(name, value)| Some((name, value?))))
-            .envs(disk.environment(u64::MAX));
-        command
-            .args(["agent", "--autonomous", "--node-name", &self.name])
-            .args(IGNORE_DISK_USAGE)
-            .args(flags);
+        let mut command = self.home.device.wrap(&self.cluster.outbound_agent_command(&self.name, flags));
+        command.arg("--autonomous").env("CORACLE_DATA_DIR", &self.disk.data).envs(disk.environment(u64::MAX));
         self.running = Some((Process::try_start(&mut command)?, disk));
         Ok(())
     }
@@ -209,27 +202,23 @@ fn fleet_survives_faults_and_bad_releases() -> Result<()> {
     }
     let mut rng = StdRng::seed_from_u64(setting("CORACLE_FLEET_SEED", 1));
     let releases = setting("CORACLE_FLEET_RELEASES", if is_full_sweep() { 60 } else { 4 });
-    let dir = tempfile::tempdir()?;
-    let kubectl = Kubectl(dir.path().join("server"));
+    let cluster = Cluster::machines();
+    let kubectl = Kubectl(cluster.data_dir().to_owned());
     sh(&format!("ip address add {SERVER}/32 dev lo"));
-    let _server = Process::start(&mut coracle(&kubectl.0, &["server", "--bind-address", SERVER]));
+    let _server = cluster.launch_server(&["--bind-address", SERVER]);
     let mut devices = Vec::new();
     for number in 1..=DEVICES {
         let name = format!("device-{number}");
         let mut device = Device {
-            disk: FaultyDisk::mount(&dir.path().join(&name), DISK_MEBIBYTES),
+            cluster: &cluster,
+            disk: FaultyDisk::mount(&cluster.path(&format!("{name}-disk")), DISK_MEBIBYTES),
             name,
             home: Home::new(number),
             is_linked: true,
             has_lost_file: false,
             running: None,
         };
-        device.power_on(&[
-            "--server",
-            &format!("https://{SERVER}:6443"),
-            "--token",
-            &device_token(&kubectl.0, &[]),
-        ])?;
+        device.power_on(&["--server", &cluster.url_of(0), "--token", &cluster.device_token(&[])])?;
         devices.push(device);
     }
     let converge = |number| {

@@ -92,7 +92,7 @@ fn devices_keep_newer_applications_after_a_restore() {
     site.push("1", 0);
     site.kubectl.apply(&[daemon_set("older", "1")]);
     early.wait_for_version("older");
-    let archive = site.dir.path().join("backup.tar").display().to_string();
+    let archive = site.cluster.path("backup.tar").display().to_string();
     site.coracle(&["backup", "create", "--output", &archive]);
 
     site.kubectl.apply(&[daemon_set("newer", "1")]);

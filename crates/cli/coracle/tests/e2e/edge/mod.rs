@@ -19,8 +19,7 @@ use serde_json::{Value, json};
 
 use self::network::{Home, sh};
 use crate::harness::{
-    Cluster, IGNORE_DISK_USAGE, Process, Shell, WITH_WORKERS, agent_token, coracle, coracle_binary,
-    device_token, in_own_network, output, retry_within, spawn_until_line, try_stdout,
+    Cluster, Process, SERVERS, Shell, in_own_network, output, retry_within, spawn_until_line, try_stdout,
 };
 
 /// TCP doubles its retransmission timeout with each loss, so on the worst link here a request can take a
@@ -115,25 +114,23 @@ impl Kubectl {
 }
 
 /// Builds the command for an agent on a home's device that joins through `url`.
-fn device(home: &Home, dir: &Path, name: &str, (url, token): (&str, &str)) -> Command {
-    let mut agent = home.device.command(coracle_binary());
-    agent.args(["agent", "--compile-on-server", "--node-name", name, "--server", url, "--token", token]);
-    agent.args(IGNORE_DISK_USAGE).env("CORACLE_DATA_DIR", dir.join(name));
-    agent
+///
+/// It uses the shared code cache. With `--compile-on-server` and a cold one, each server would compile the toolbox, at
+/// a priority so low that the pods would not start on a busy machine.
+fn device(cluster: &Cluster, home: &Home, name: &str, (url, token): (&str, &str)) -> Command {
+    home.device.wrap(&cluster.outbound_agent_command(name, &["--server", url, "--token", token]))
 }
 
-/// Starts servers at these addresses. Also returns an agent join token.
-fn servers(dir: &Path, addresses: &[&str], first_url: &str) -> (Vec<(Process, Kubectl)>, String) {
-    let first = dir.join("server-0");
-    let start = |(index, address): (usize, &&str)| {
-        let data = dir.join(format!("server-{index}"));
-        let mut server = coracle(&data, &["server", "--bind-address", address, "--port", "443"]);
-        if index > 0 {
-            server.args(["--join", first_url, "--token", &output(&first, &["join-token"])]);
+/// Starts servers at these addresses.
+fn servers(cluster: &Cluster, addresses: &[&str], first_url: &str) -> Vec<(Process, Kubectl)> {
+    let start = |(name, address): (&str, &&str)| {
+        let mut server = cluster.server_command(name, &["--bind-address", address, "--port=443"]);
+        if name != SERVERS[0] {
+            server.args(["--join", first_url, "--token", &output(cluster.data_dir(), &["join-token"])]);
         }
-        (Process::start(&mut server), Kubectl(data))
+        (Process::start(&mut server), Kubectl(cluster.data(name)))
     };
-    (addresses.iter().enumerate().map(start).collect(), agent_token(&first))
+    SERVERS.into_iter().zip(addresses).map(start).collect()
 }
 
 #[test]
@@ -142,24 +139,23 @@ fn devices_behind_nat_work_as_nodes() {
         return;
     }
     sh("for host in 1 2 3 10; do ip address add 192.0.2.$host/32 dev lo; done");
-    let dir = tempfile::tempdir().unwrap();
+    let cluster = Cluster::machines();
     let url = "https://192.0.2.1:443";
     let mut homes = [Home::new(1), Home::new(2)];
-    let (mut servers, token) = servers(dir.path(), &["192.0.2.1", "192.0.2.2", "192.0.2.3"], url);
-    let near =
-        ["agent", "--node-name", "near", "--node-ip", "192.0.2.10", "--server", url, "--token", &token];
+    let mut servers = servers(&cluster, &["192.0.2.1", "192.0.2.2", "192.0.2.3"], url);
+    let token = cluster.token();
     let agents = [
-        coracle(&dir.path().join("near"), &near),
-        device(&homes[0], dir.path(), "a", (url, &token)),
+        cluster.agent_command("near", &["--node-ip=192.0.2.10", "--server", url, "--token", &token]),
+        device(&cluster, &homes[0], "a", (url, &token)),
         // The two devices connect to different servers.
-        device(&homes[1], dir.path(), "b", ("https://192.0.2.2:443", &token)),
+        device(&cluster, &homes[1], "b", ("https://192.0.2.2:443", &token)),
     ];
     let _agents = agents.map(|mut agent| Process::start(&mut agent));
     let kubectl = &servers[2].1;
     kubectl.deploy(&["a", "b", "near"]);
     let pods = kubectl.pods();
 
-    assert_kubelets_reachable(kubectl, dir.path());
+    assert_kubelets_reachable(kubectl, &cluster.shell.home);
     pods_reach_each_other(kubectl, &homes);
     assert_policies_enforced(kubectl);
     assert_survives_link_faults(kubectl, &mut homes);
@@ -271,16 +267,13 @@ fn device_reconnects_after_an_hour_offline() {
     }
     sh("ip address add 192.0.2.1/32 dev lo");
     let home = Home::new(1);
-    let cluster = Cluster::start(&|dir| {
-        let mut up = coracle(dir, &["up", "--ephemeral", WITH_WORKERS, "--bind-address", "192.0.2.1"]);
-        // The node is then reachable only through the server.
-        up.arg("--node-ip=127.0.0.1").env("TMPDIR", dir);
-        up
-    });
-    let kubeconfig = cluster.data_dir().join("kubeconfig").display().to_string();
+    // The node is then reachable only through the server.
+    let flags = ["--bind-address=192.0.2.1", "--port=6443", "--node-ip=127.0.0.1"];
+    let cluster = Cluster::start().flags(&flags).launch().unwrap();
+    let kubeconfig = cluster.kubeconfig().display().to_string();
     let kubectl = Kubectl(cluster.data_dir().to_owned());
-    let token = device_token(&kubectl.0, &[]);
-    let mut agent = device(&home, &cluster.home, "a", ("https://192.0.2.1:6443", &token));
+    let token = cluster.device_token(&[]);
+    let mut agent = device(&cluster, &home, "a", ("https://192.0.2.1:6443", &token));
     agent.arg("--autonomous");
     let _agent = Process::start(&mut agent);
     kubectl.deploy(&["a", "node-1"]);
@@ -310,23 +303,22 @@ fn servers_are_reached_over_ipv6_and_through_a_proxy() {
         return;
     }
     sh("for host in 1 2 10; do ip address add 2001:db8::$host/128 dev lo nodad; done");
-    let dir = tempfile::tempdir().unwrap();
+    let cluster = Cluster::machines();
     let home = Home::new(1);
     let url = "https://[2001:db8::1]:443";
-    let (servers, token) = servers(dir.path(), &["2001:db8::1", "2001:db8::2"], url);
+    let servers = servers(&cluster, &["2001:db8::1", "2001:db8::2"], url);
+    let token = cluster.token();
     let proxy = TcpListener::bind("198.51.1.1:3128").unwrap();
     std::thread::spawn(move || {
         proxy.incoming().flatten().for_each(|client| drop(std::thread::spawn(|| tunnel(client))));
     });
-    let mut behind_proxy = device(&home, dir.path(), "a", (url, &token));
+    let mut behind_proxy = device(&cluster, &home, "a", (url, &token));
     behind_proxy
         .env("HTTPS_PROXY", "http://device:secret@198.51.1.1:3128")
         .env_remove("NO_PROXY")
         .env_remove("no_proxy");
-    let near =
-        ["agent", "--node-name", "near", "--node-ip", "2001:db8::10", "--server", url, "--token", &token];
-    let _agents =
-        [behind_proxy, coracle(&dir.path().join("near"), &near)].map(|mut agent| Process::start(&mut agent));
+    let near = cluster.agent_command("near", &["--node-ip=2001:db8::10", "--server", url, "--token", &token]);
+    let _agents = [behind_proxy, near].map(|mut agent| Process::start(&mut agent));
     let kubectl = &servers[1].1;
     kubectl.deploy(&["a", "near"]);
     kubectl.connects("a", "near");

@@ -5,14 +5,13 @@
 //! device 192.168.1.2 ── router (NAT) 198.51.N.2 ── delay.py ── 198.51.N.1 the internet, 192.0.2.0/24
 //! ```
 
-use std::ffi::OsStr;
 use std::io::Write as _;
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use coracle_test_support::isolated;
 
-use crate::harness::{Process, cold, spawn_until_line, stdout};
+use crate::harness::{Process, spawn_until_line, stdout, wrap};
 
 /// NAT rules: allow outbound traffic and only the replies inbound.
 const ROUTER_RULES: &str = "
@@ -46,10 +45,13 @@ impl Namespace {
     }
 
     /// Builds a command that runs in the namespace.
-    pub(super) fn command(&self, program: impl AsRef<OsStr>) -> Command {
-        let mut command = cold(isolated("nsenter"));
-        command.arg(format!("--net=/proc/{}/ns/net", self.pid())).arg(program);
-        command
+    pub(super) fn command(&self, program: &str) -> Command {
+        self.wrap(&isolated(program))
+    }
+
+    /// Returns a command that runs `command` in the namespace.
+    pub(super) fn wrap(&self, command: &Command) -> Command {
+        wrap(&["nsenter", &format!("--net=/proc/{}/ns/net", self.pid())], command)
     }
 
     /// Runs a shell script in the namespace and returns its output.

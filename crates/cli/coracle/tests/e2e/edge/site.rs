@@ -7,7 +7,7 @@ use anyhow::{Result, ensure};
 use serde_json::{Value, json};
 
 use super::{Kubectl, containing, until};
-use crate::harness::{FaultyDisk, Process, cold, coracle, device_token, output, try_stdout};
+use crate::harness::{Cluster, FaultyDisk, Process, cold, coracle, output, try_stdout};
 
 const DISK_MEBIBYTES: u64 = 96;
 const HOST_PORT: u16 = 18080;
@@ -15,41 +15,49 @@ const HOST_PORT: u16 = 18080;
 pub(super) struct Site {
     pub(super) kubectl: Kubectl,
     pub(super) server: Option<Process>,
-    pub(super) dir: tempfile::TempDir,
+    pub(super) cluster: Cluster,
 }
 
 pub(super) struct Device {
     pub(super) name: String,
     agent: Option<Process>,
+    /// Starts the agent once it has joined.
+    command: Command,
     pub(super) disk: FaultyDisk,
     address: String,
 }
 
 impl Site {
     pub(super) fn start() -> Self {
-        let dir = tempfile::tempdir().unwrap();
-        let mut site = Self { kubectl: Kubectl(dir.path().join("server")), server: None, dir };
+        let cluster = Cluster::machines();
+        let mut site = Self { kubectl: Kubectl(cluster.data_dir().to_owned()), server: None, cluster };
         site.start_server();
         site
     }
 
     pub(super) fn start_server(&mut self) {
-        self.server = Some(Process::start(&mut coracle(&self.kubectl.0, &["server"])));
+        self.server = Some(self.cluster.launch_server(&[]));
     }
 
     /// Runs a command of the CLI on the server.
     pub(super) fn coracle(&self, arguments: &[&str]) -> String {
-        output(&self.kubectl.0, arguments)
+        output(self.cluster.data_dir(), arguments)
     }
 
     /// Joins the device `device-NUMBER`.
     pub(super) fn join(&self, number: u8) -> Device {
         let name = format!("device-{number}");
-        let disk = FaultyDisk::mount(&self.dir.path().join(&name), DISK_MEBIBYTES);
-        let mut device = Device { name, agent: None, disk, address: format!("127.0.1.{number}") };
-        let token = device_token(&self.kubectl.0, &[]);
-        device.start(&["--server", "https://127.0.0.1:6443", "--token", &token]);
-        device
+        let disk = FaultyDisk::mount(&self.cluster.path(&format!("{name}-disk")), DISK_MEBIBYTES);
+        let command = || {
+            let mut command = cold(self.cluster.agent_command(&name, &["--autonomous"]));
+            command.env("CORACLE_DATA_DIR", &disk.data);
+            command
+        };
+
+        let join = ["--server", &self.cluster.url(), "--token", &self.cluster.device_token(&[])];
+        let agent = Some(Process::start(command().args(join)));
+        let command = command();
+        Device { address: self.cluster.ip(&name), name, agent, command, disk }
     }
 
     /// Pushes the hello sample as `coracle.local/default/web:TAG`, with `padding_bytes` in a custom section.
@@ -64,7 +72,7 @@ impl Site {
         module.extend(b"\x01p");
         module.resize(module.len() + padding_bytes as usize, 0);
 
-        let file = self.dir.path().join("web.wasm");
+        let file = self.cluster.path("web.wasm");
         std::fs::write(&file, module).unwrap();
         self.coracle(&["image", "push", file.to_str().unwrap(), &format!("default/web:{tag}")]);
     }
@@ -89,15 +97,10 @@ impl Site {
 }
 
 impl Device {
-    fn start(&mut self, flags: &[&str]) {
-        let arguments = ["agent", "--autonomous", "--node-name", &self.name, "--node-ip", &self.address];
-        self.agent = Some(Process::start(cold(coracle(&self.disk.data, &arguments)).args(flags)));
-    }
-
     pub(super) fn reboot(&mut self) {
         self.agent = None;
         self.disk.clear_memory(&self.name);
-        self.start(&[]);
+        self.agent = Some(Process::start(&mut self.command));
     }
 
     /// Runs `coracle device` with these arguments.

@@ -19,8 +19,8 @@ pub(super) async fn check_server(site: &Site) -> Result<()> {
     check_objects(site).await?;
     check_applications(site, &["teapot", "kettle"]).await?;
 
-    std::fs::write(site.shell.path("web.wasm"), GUEST_P2)?;
-    site.shell.try_sh("coracle deploy web.wasm --name notes --volume 1Mi")?;
+    std::fs::write(site.cluster.path("web.wasm"), GUEST_P2)?;
+    site.cluster.try_sh("coracle deploy web.wasm --name notes --volume 1Mi")?;
     expect(site, NOTES, "?file,/data/blobs/photos/note", "retained").await
 }
 
@@ -28,7 +28,7 @@ pub(super) async fn check_server(site: &Site) -> Result<()> {
 pub(super) async fn check_restored_server(site: &Site) -> Result<()> {
     check_objects(site).await?;
 
-    site.shell.try_sh("coracle app restore shop")?;
+    site.cluster.try_sh("coracle app restore shop")?;
     check_applications(site, &["teapot"]).await
 }
 
@@ -38,7 +38,7 @@ pub(super) async fn check_device(site: &Site) -> Result<()> {
     expect(site, DEVICE_WEB, "?get,default,unit", "celsius").await?;
 
     site.send_reading("20.4")?;
-    let subscriber = Process::spawn(&mut site.shell.script(&format!("exec {SUBSCRIBE}")));
+    let subscriber = Process::spawn(&mut site.cluster.script(&format!("exec {SUBSCRIBE}")));
     subscriber.wait_for_output("20.4")?;
 
     let output = subscriber.output();
@@ -50,7 +50,7 @@ pub(super) async fn check_device(site: &Site) -> Result<()> {
 
 /// Checks that the device connects as its recorded Node, and finishes its migration.
 pub(super) async fn check_reconnection(site: &Site) -> Result<()> {
-    site.shell.until("kubectl get --raw /api/v1/nodes/edge/proxy/healthz", "ok").await;
+    site.cluster.until("kubectl get --raw /api/v1/nodes/edge/proxy/healthz", "ok").await;
     eventually("the device to migrate", || async {
         ensure!(site.format(DEVICE)? == FORMAT);
         Ok(())
@@ -58,7 +58,7 @@ pub(super) async fn check_reconnection(site: &Site) -> Result<()> {
     .await?;
 
     check_device_node(site)?;
-    site.shell.try_sh("kubectl rollout status daemonset/sensor --timeout 2m")?;
+    site.cluster.try_sh("kubectl rollout status daemonset/sensor --timeout 2m")?;
     expect(site, DEVICE_WEB, "?get,default,unit", "celsius").await
 }
 
@@ -74,7 +74,7 @@ async fn check_objects(site: &Site) -> Result<()> {
     let status = read_json(site, "kubectl get app shop -o jsonpath={.status}")?;
     assert_eq!((&status["servingRelease"], &status["volumeClaim"]), (&json!(4), &json!("shop-data")));
 
-    site.shell.until("kubectl get app shop -o jsonpath={.status.conditions}", "Ready").await;
+    site.cluster.until("kubectl get app shop -o jsonpath={.status.conditions}", "Ready").await;
     let applications = read_json(site, "coracle app list -o json")?;
     assert_eq!(column(&applications, "name")?, ["shop", "site"]);
     let shop = &applications["items"][0];
@@ -105,7 +105,7 @@ async fn check_applications(site: &Site, items: &[&str]) -> Result<()> {
     expect(site, SHOP, "?env,MODE", "live").await?;
     check_shop_data(site, items).await?;
 
-    site.shell.try_sh("coracle app rollback shop --release 1")?;
+    site.cluster.try_sh("coracle app rollback shop --release 1")?;
     expect(site, SHOP, "?file,/upload.txt", "first").await?;
     expect(site, SHOP, "?env,MODE", "test").await?;
     check_shop_data(site, items).await
@@ -116,7 +116,7 @@ async fn check_shop_data(site: &Site, items: &[&str]) -> Result<()> {
     expect(site, SHOP, "?file,/data/blobs/photos/logo", "anchor").await?;
     expect(site, SHOP, "?get,default,greeting", "hello").await?;
 
-    let rows = site.shell.try_sh("coracle app sql -a shop 'SELECT name FROM items ORDER BY rowid'")?;
+    let rows = site.cluster.try_sh("coracle app sql -a shop 'SELECT name FROM items ORDER BY rowid'")?;
     assert_eq!(rows.lines().skip(1).map(str::trim).collect::<Vec<_>>(), items);
     Ok(())
 }
@@ -125,7 +125,7 @@ async fn check_shop_data(site: &Site, items: &[&str]) -> Result<()> {
 async fn expect(site: &Site, application: &str, target: &str, expected: &str) -> Result<()> {
     let request = format!("curl -fsS -m 60 {application}'/{target}'");
     eventually(&request, || async {
-        let body = site.shell.try_sh(&request)?;
+        let body = site.cluster.try_sh(&request)?;
         ensure!(body == expected, "expected {expected:?}, but got {body:?}");
         Ok(())
     })
@@ -133,7 +133,7 @@ async fn expect(site: &Site, application: &str, target: &str, expected: &str) ->
 }
 
 fn read_json(site: &Site, script: &str) -> Result<Value> {
-    Ok(serde_json::from_str(&site.shell.try_sh(script)?)?)
+    Ok(serde_json::from_str(&site.cluster.try_sh(script)?)?)
 }
 
 /// One field of each item in a list.

@@ -46,9 +46,9 @@ async fn recorded_backups_restore() -> Result<()> {
     for name in fixture_names()? {
         // Only the backup destination survives the loss of the server.
         let site = Site::unpack(&name)?;
-        fs::rename(site.data(SERVER).join("backups"), site.shell.path("backups"))?;
+        fs::rename(site.cluster.data(SERVER).join("backups"), site.cluster.path("backups"))?;
         site.restore("backup.tar.gz")?;
-        fs::rename(site.shell.path("backups"), site.data(SERVER).join("backups"))?;
+        fs::rename(site.cluster.path("backups"), site.cluster.data(SERVER).join("backups"))?;
 
         let _server = Process::try_start(&mut site.server_command())?;
         assert_eq!(site.format(SERVER)?, FORMAT);

@@ -77,7 +77,7 @@ async fn sweep(
 fn boot_server(site: &Site, syncs_max: u64) -> Result<Boot> {
     let mut command = site.server_command();
     command.arg(WITHOUT_WORKERS);
-    let mut machine = Machine::boot(&site.data(SERVER), command, syncs_max)?;
+    let mut machine = Machine::boot(&site.cluster.data(SERVER), command, syncs_max)?;
 
     let has_migrated = machine.process.has_started()?;
     if !has_migrated {
@@ -89,7 +89,7 @@ fn boot_server(site: &Site, syncs_max: u64) -> Result<Boot> {
 fn boot_device(site: &Site, syncs_max: u64) -> Result<Boot> {
     let mut command = site.device_command();
     command.arg(WITHOUT_WORKERS);
-    let mut machine = Machine::boot(&site.data(DEVICE), command, syncs_max)?;
+    let mut machine = Machine::boot(&site.cluster.data(DEVICE), command, syncs_max)?;
 
     let has_migrated = retry("the device to migrate or to lose power", || {
         if machine.process.child.try_wait()?.is_some() {

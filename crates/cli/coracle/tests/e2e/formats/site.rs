@@ -13,12 +13,11 @@ use flate2::read::GzDecoder;
 use rustix::fs::{Mode, OFlags};
 use rustix::pty::{OpenptFlags, grantpt, openpt, ptsname, unlockpt};
 use serde::Deserialize;
-use tempfile::TempDir;
 
-use crate::harness::{Shell, coracle, in_own_network, stdout};
+use crate::harness::{Cluster, coracle, in_own_network, stdout};
 
-pub(super) const SERVER: &str = "server";
-pub(super) const DEVICE: &str = "device";
+pub(super) const SERVER: &str = "server-1";
+pub(super) const DEVICE: &str = "edge";
 /// Subscribes to the device's readings. The broker retains them for this client while it is disconnected.
 pub(super) const SUBSCRIBE: &str = "mosquitto_sub -h 127.0.0.1 -c -i test -q 1 -t readings";
 
@@ -27,12 +26,10 @@ const FIXTURES: &str = concat!(env!("CORACLE_ROOT"), "crates/cli/coracle/tests/e
 const RECORDED_DIR: &str = "/var/opt";
 
 pub(super) struct Site {
-    /// The shell of the server's administrator.
-    pub(super) shell: Shell,
+    pub(super) cluster: Cluster,
     pub(super) facts: Facts,
     fixture: PathBuf,
     sensor: Sensor,
-    _home: TempDir,
 }
 
 /// The contents of `fixture.json`.
@@ -79,13 +76,10 @@ impl Site {
         let fixture = Path::new(FIXTURES).join(name);
         let facts = serde_json::from_slice(&fs::read(fixture.join("fixture.json"))?)?;
 
-        let home = tempfile::tempdir()?;
-        let server_dir = home.path().join(SERVER);
-        let mut shell = Shell::new(home.path(), &server_dir.join("kubeconfig"));
-        shell.export("CORACLE_DATA_DIR", server_dir);
-        shell.export("no_proxy", "*");
+        let mut cluster = Cluster::machines();
+        cluster.shell.export("no_proxy", "*");
 
-        let site = Self { shell, facts, fixture, sensor: Sensor::open()?, _home: home };
+        let site = Self { cluster, facts, fixture, sensor: Sensor::open()? };
         site.reset(SERVER)?;
         site.reset(DEVICE)?;
         Ok(site)
@@ -93,27 +87,25 @@ impl Site {
 
     /// Returns the data directory of a machine to its recorded state.
     pub(super) fn reset(&self, machine: &str) -> Result<()> {
-        if self.data(machine).exists() {
-            coracle_util::fs::remove_tree(&self.data(machine))?;
+        if self.cluster.data(machine).exists() {
+            coracle_util::fs::remove_tree(&self.cluster.data(machine))?;
         }
-        let mut archive = tar::Archive::new(self.open(&format!("{machine}.tar.gz"))?);
-        Ok(archive.unpack(&self.shell.home)?)
+
+        let recorded = if machine == SERVER { "server" } else { "device" };
+        tar::Archive::new(self.open(&format!("{recorded}.tar.gz"))?).unpack(&self.cluster.shell.home)?;
+        Ok(fs::rename(self.cluster.path(recorded), self.cluster.data(machine))?)
     }
 
     /// Erases the server's disk, and restores one of the fixture's backups.
     pub(super) fn restore(&self, backup: &str) -> Result<()> {
-        coracle_util::fs::remove_tree(&self.data(SERVER))?;
-        io::copy(&mut self.open(backup)?, &mut File::create(self.shell.path("backup.tar"))?)?;
-        self.shell.try_sh("coracle backup restore backup.tar").map(drop)
-    }
-
-    pub(super) fn data(&self, machine: &str) -> PathBuf {
-        self.shell.path(machine)
+        coracle_util::fs::remove_tree(&self.cluster.data(SERVER))?;
+        io::copy(&mut self.open(backup)?, &mut File::create(self.cluster.path("backup.tar"))?)?;
+        self.cluster.try_sh("coracle backup restore backup.tar").map(drop)
     }
 
     /// The format in the `VERSION` file of a machine.
     pub(super) fn format(&self, machine: &str) -> Result<u32> {
-        let version = fs::read_to_string(self.data(machine).join("VERSION"))?;
+        let version = fs::read_to_string(self.cluster.data(machine).join("VERSION"))?;
         let format = version.lines().find_map(|line| line.strip_prefix("format="));
         Ok(format.context("VERSION names no format")?.parse()?)
     }
@@ -130,10 +122,10 @@ impl Site {
 
     /// Starts the broker of the device's outbox, with the session of [`SUBSCRIBE`].
     pub(super) async fn start_broker(&self) -> Result<Mosquitto> {
-        let mut broker = Mosquitto::new(&self.shell.home).context("mosquitto is missing")?;
+        let mut broker = Mosquitto::new(&self.cluster.shell.home).context("mosquitto is missing")?;
         broker.address = (Ipv4Addr::LOCALHOST, 1883).into();
         broker.start("allow_anonymous true").await;
-        self.shell.try_sh(&format!("{SUBSCRIBE} -E"))?;
+        self.cluster.try_sh(&format!("{SUBSCRIBE} -E"))?;
         Ok(broker)
     }
 
@@ -144,7 +136,7 @@ impl Site {
     fn command(&self, machine: &str, subcommand: &str, flags: &[String]) -> Command {
         let mut arguments = vec![subcommand];
         arguments.extend(flags.iter().map(String::as_str));
-        coracle(&self.data(machine), &arguments)
+        coracle(&self.cluster.data(machine), &arguments)
     }
 
     fn open(&self, name: &str) -> Result<GzDecoder<File>> {

@@ -12,12 +12,10 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use coracle_test_support::core_imports::FUNCTIONS;
-use coracle_testkit::{Cluster, eventually};
+use coracle_testkit::eventually;
 use serde_json::{Value, json};
 
-use crate::harness::{
-    WITH_WORKERS, is_full_sweep, output, peak_memory_with_workers_mib, pid_of, send_json, testkit_cluster,
-};
+use crate::harness::{Cluster, is_full_sweep, output, peak_memory_with_workers_mib, send_json};
 
 const PODS: &str = "/api/v1/namespaces/default/pods";
 const LIMIT_MIB: u64 = 32;
@@ -60,13 +58,8 @@ async fn core_module_calls_stay_within_the_memory_limit() -> Result<()> {
     let subject = Subject::start(&core_module::generate(time_per_case())?).await?;
     // Without a running pod, the worker would exit before its memory is measured.
     let idle = json!({"metadata": {"name": "idle"}, "spec": {"containers": [{"name": "c", "image": "coracle.local/samples/hello"}]}});
-    ensure!(send_json(&subject.client, "POST", PODS, &idle).await?.0 == 201);
-    eventually("the idle pod to run", || async {
-        let (_, pod) = subject.get(&format!("{PODS}/idle")).await?;
-        ensure!(coracle_testkit::pod_is_ready(&serde_json::from_str(&pod)?), "{pod}");
-        Ok(())
-    })
-    .await?;
+    subject.cluster.create_pod(idle).await?;
+    subject.cluster.ready_pod("default", "idle").await?;
 
     let run = async |index: usize, function: &str| {
         subject.create_pod(&format!("p{index}"), &format!("m#{function}")).await?;
@@ -95,19 +88,15 @@ fn time_per_case() -> Duration {
 /// A cluster with worker processes, with the generated module as an image.
 struct Subject {
     cluster: Cluster,
-    client: kube::Client,
 }
 
 impl Subject {
     async fn start(wasm: &[u8]) -> Result<Self> {
-        let cluster = testkit_cluster().arg(WITH_WORKERS).await?;
+        let cluster = Cluster::start().await?;
         let file = tempfile::NamedTempFile::with_suffix(".wasm")?;
         std::fs::write(&file, wasm)?;
         output(cluster.data_dir(), &["image", "push", &file.path().to_string_lossy(), "calls:v1"]);
-        // By default, the client retries after 503 and 504.
-        let mut config = cluster.config().clone();
-        config.default_retry = false;
-        Ok(Self { client: config.try_into()?, cluster })
+        Ok(Self { cluster })
     }
 
     async fn create_pod(&self, name: &str, command: &str) -> Result<()> {
@@ -123,13 +112,11 @@ impl Subject {
             "metadata": {"name": name, "annotations": annotations},
             "spec": {"restartPolicy": "Never", "containers": [container], "volumes": [{"name": "disk", "emptyDir": {}}]},
         });
-        let response = send_json(&self.client, "POST", PODS, &pod).await?;
-        ensure!(response.0 == 201, "{response:?}");
-        Ok(())
+        self.cluster.create_pod(pod).await
     }
 
     async fn get(&self, path: &str) -> Result<(u16, String)> {
-        send_json(&self.client, "GET", path, &Value::Null).await
+        send_json(&self.cluster.client(), "GET", path, &Value::Null).await
     }
 
     async fn check(&self, baseline: u64) -> Result<()> {
@@ -141,6 +128,6 @@ impl Subject {
     }
 
     fn peak_mib(&self) -> Result<u64> {
-        peak_memory_with_workers_mib(pid_of(self.cluster.data_dir())?)
+        peak_memory_with_workers_mib(self.cluster.process().pid().as_raw_nonzero().get())
     }
 }

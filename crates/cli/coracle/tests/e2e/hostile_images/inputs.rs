@@ -16,7 +16,7 @@ use tokio::net::TcpListener;
 use tokio::sync::Notify;
 use tokio_util::task::AbortOnDropHandle;
 
-use crate::harness::{send, send_json};
+use crate::harness::{Cluster, send, send_json};
 
 /// An upload of a few hundred bytes whose Spin manifest takes hundreds of megabytes to evaluate.
 pub(crate) fn memory_hungry_upload() -> Vec<u8> {
@@ -117,7 +117,8 @@ pub(crate) struct Tenant {
 
 impl Tenant {
     /// Creates the namespace.
-    pub(crate) async fn create(client: kube::Client, namespace: &'static str) -> Result<Self> {
+    pub(crate) async fn create(cluster: &Cluster, namespace: &'static str) -> Result<Self> {
+        let client = cluster.client();
         let object = json!({"metadata": {"name": namespace}});
         let (code, body) = send_json(&client, "POST", "/api/v1/namespaces", &object).await?;
         ensure!(code == 201, "{body}");

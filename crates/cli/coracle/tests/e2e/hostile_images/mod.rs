@@ -4,31 +4,25 @@ pub(crate) mod inputs;
 
 use std::fs;
 use std::path::PathBuf;
-use std::process::{Command, Stdio};
 
 use anyhow::{Result, ensure};
 use coracle_images::media;
-use coracle_test_support::{isolated, skip, tool};
 use coracle_testkit::eventually;
 use serde_json::Value;
 
 use self::inputs::{
     SlowRegistry, Tenant, expanding_layer, memory_hungry_upload, slow_layer, sparse_component,
 };
-use crate::harness::{
-    IGNORE_DISK_USAGE, Process, children_of, client_of, cold, coracle_binary, local_cluster, peak_memory_mib,
-    send_json,
-};
+use crate::harness::{Cluster, IGNORE_DISK_USAGE, children_of, peak_memory_mib, send_json};
 
 const DISK_MIB: u64 = 300;
 
 #[tokio::test]
 async fn untrusted_input_is_processed_within_limits_and_only_while_it_is_needed() -> Result<()> {
-    let dir = tempfile::tempdir()?;
-    let data = dir.path().join("data");
-    let up = Process::try_start(&mut local_cluster(&data, &[]))?;
+    let cluster = Cluster::start().persistent().free_gateway_ports().await?;
+    let up = cluster.process();
     let pid = up.pid().as_raw_nonzero().get();
-    let attacker = Tenant::create(client_of(&data).await, "attacker").await?;
+    let attacker = Tenant::create(&cluster, "attacker").await?;
 
     let before = peak_memory_mib(pid)?;
     let (code, body) = attacker.upload("x?dryRun=All", memory_hungry_upload()).await?;
@@ -43,7 +37,7 @@ async fn untrusted_input_is_processed_within_limits_and_only_while_it_is_needed(
     attacker.create_pod("slow", &attacker.push_image(media::FILES, slow_layer()).await?).await?;
     let wait_for_unpacking = async |expected: usize| {
         let check = || async {
-            ensure!(children_of(&up, "coracle-compiler\0unpacking\0").len() == expected);
+            ensure!(children_of(up, "coracle-compiler\0unpacking\0").len() == expected);
             Ok(())
         };
         eventually(&format!("{expected} processes to unpack"), check).await
@@ -63,18 +57,16 @@ async fn untrusted_input_is_processed_within_limits_and_only_while_it_is_needed(
 
 #[tokio::test]
 async fn a_slow_registry_does_not_block_the_same_layer_for_others() -> Result<()> {
-    let dir = tempfile::tempdir()?;
-    let data = dir.path().join("data");
-    let _up = Process::try_start(&mut local_cluster(&data, &[]))?;
-    let attacker = Tenant::create(client_of(&data).await, "attacker").await?;
-    let victim = Tenant::create(client_of(&data).await, "victim").await?;
+    let cluster = Cluster::start().persistent().free_gateway_ports().await?;
+    let attacker = Tenant::create(&cluster, "attacker").await?;
+    let victim = Tenant::create(&cluster, "victim").await?;
 
     let registry = SlowRegistry::start().await?;
     attacker.create_pod("slow", &registry.image).await?;
     registry.wait_until_stalled().await;
     victim.deploy_site("shop").await?;
 
-    let images = coracle_images::Store::open(Some(&data.join("images")))?;
+    let images = coracle_images::Store::open(Some(&cluster.data_dir().join("images")))?;
     ensure!(images.has_downloads("attacker"));
     send_json(&attacker.client, "DELETE", "/api/v1/namespaces/attacker", &Value::Null).await?;
     eventually("the unfinished download to be deleted", || async {
@@ -86,22 +78,10 @@ async fn a_slow_registry_does_not_block_the_same_layer_for_others() -> Result<()
 
 #[tokio::test]
 async fn images_leave_disk_space_for_others_and_are_collected() -> Result<()> {
-    let (Some(unshare), Some(_)) = (tool("unshare"), tool("mount")) else { return Ok(()) };
-    if !Command::new(&unshare).args(["-Urm", "true"]).status()?.success() {
-        skip("unshare", "this user cannot create mount namespaces");
-        return Ok(());
-    }
-    let dir = tempfile::tempdir()?;
-    let mount =
-        format!(r#"mount -t tmpfs -o size={DISK_MIB}m,mode=700 none "$CORACLE_DATA_DIR" && exec "$@""#);
-    let mut command = cold(isolated(unshare));
-    command.args(["-Urm", "sh", "-c", &mount, "sh", coracle_binary(), "up", "--port=0"]);
-    command.args(["--gateway-http-port=0", "--gateway-https-port=0"]).args(IGNORE_DISK_USAGE);
-    command.env("CORACLE_DATA_DIR", dir.path()).env("KUBECONFIG", dir.path().join("kubeconfig"));
-    let up = Process::try_start(command.stderr(Stdio::piped()))?;
-    let data = PathBuf::from(format!("/proc/{}/root{}", up.pid().as_raw_nonzero(), dir.path().display()));
-    let attacker = Tenant::create(client_of(&data).await, "attacker").await?;
-    let victim = Tenant::create(client_of(&data).await, "victim").await?;
+    let Some(builder) = Cluster::start().small_disk(DISK_MIB) else { return Ok(()) };
+    let cluster = builder.flags(&IGNORE_DISK_USAGE).await?;
+    let attacker = Tenant::create(&cluster, "attacker").await?;
+    let victim = Tenant::create(&cluster, "victim").await?;
 
     let first = attacker.push_image(media::FILES, expanding_layer(40, 1)).await?;
     let second = attacker.push_image(media::FILES, expanding_layer(40, 2)).await?;

@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use tokio::io::AsyncWriteExt as _;
 use tokio::net::TcpStream;
 
-use crate::harness::{Cluster, client_of, get_ok, worker_of};
+use crate::harness::{Cluster, get_ok, worker_of};
 use crate::hostile_images::inputs::Tenant;
 
 /// More than a container accepts. With full buffers, they would take more than its worker's limit.
@@ -25,7 +25,7 @@ pub(super) async fn flood(cluster: &Cluster) -> Result<Vec<TcpStream>> {
         rustix::process::Rlimit { current: limit.maximum, ..limit },
     )?;
 
-    let flooded = Tenant::create(client_of(cluster.data_dir()).await, "flooded").await?;
+    let flooded = Tenant::create(cluster, "flooded").await?;
     let address = flooded.serve_hello(&cluster.node_ip(0).to_string()).await?;
     let worker = worker_of(cluster.process(), flooded.namespace)?;
     let mut connections = Vec::new();

@@ -4,14 +4,12 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
 use coracle_images::media;
-use coracle_test_support::{isolated, tool};
+use coracle_test_support::tool;
 use coracle_testkit::eventually;
 use serde_json::{Value, json};
 
 use super::objects::pod;
-use crate::harness::{
-    IGNORE_DISK_USAGE, Process, client_of, coracle_binary, send_json, stat_field, worker_of,
-};
+use crate::harness::{Cluster, send_json, stat_field, worker_of};
 use crate::hostile_images::inputs::Tenant;
 
 const ENDLESS_SQL: &str = include_str!("../../../../../runtime/cri-server/tests/cri/endless_sql.wat");
@@ -22,34 +20,20 @@ const TICKS_PER_SECOND: f64 = 100.0;
 
 #[tokio::test]
 async fn requests_and_limits_hold_across_workers_and_include_sql() -> Result<()> {
-    let Some(taskset) = tool("taskset") else { return Ok(()) };
+    let Some(_) = tool("taskset") else { return Ok(()) };
     // With one CPU, there is contention on any machine.
     let cpu = rustix::thread::sched_getcpu().to_string();
-    let dir = tempfile::tempdir()?;
-    let mut command = isolated(taskset);
-    command.args([
-        "-c",
-        &cpu,
-        coracle_binary(),
-        "up",
-        "--port=0",
-        "--gateway-http-port=0",
-        "--gateway-https-port=0",
-    ]);
-    command
-        .args(IGNORE_DISK_USAGE)
-        .env("CORACLE_DATA_DIR", dir.path())
-        .env("KUBECONFIG", dir.path().join("kubeconfig"));
-    let up = Process::try_start(&mut command)?;
-    let guaranteed = Tenant::create(client_of(dir.path()).await, "guaranteed").await?;
-    let limited = Tenant::create(client_of(dir.path()).await, "limited").await?;
-    let best_effort = Tenant::create(client_of(dir.path()).await, "best-effort").await?;
+    let cluster = Cluster::start().wrapper(&["taskset", "-c", &cpu]).await?;
+    let up = cluster.process();
+    let guaranteed = Tenant::create(&cluster, "guaranteed").await?;
+    let limited = Tenant::create(&cluster, "limited").await?;
+    let best_effort = Tenant::create(&cluster, "best-effort").await?;
 
     // The idle pod has no CPU limit, so a limit on the whole worker would not hold the statement back.
     start_limited_statement(&limited).await?;
     limited.post("pods", &pod("idle", "coracle.local/samples/hello", &Value::Null)).await?;
     limited.wait_for("pods/idle", "running").await?;
-    let worker = worker_of(&up, limited.namespace)?;
+    let worker = worker_of(up, limited.namespace)?;
     for _ in 0..2 {
         eventually("the statement to use its limit", || async {
             let [used] = usage([worker]).await?;
@@ -70,7 +54,7 @@ async fn requests_and_limits_hold_across_workers_and_include_sql() -> Result<()>
     guaranteed.post("pods", &pod("spin", "coracle.local/samples/spin", &resources)).await?;
     guaranteed.wait_for("pods/spin", "running").await?;
     start_endless_statements(&best_effort).await?;
-    let workers = [worker_of(&up, guaranteed.namespace)?, worker_of(&up, best_effort.namespace)?];
+    let workers = [worker_of(up, guaranteed.namespace)?, worker_of(up, best_effort.namespace)?];
     eventually("the Guaranteed pod to get more than all BestEffort pods", || async {
         let [guaranteed, best_effort] = usage(workers).await?;
         ensure!(guaranteed > best_effort && best_effort > 0.0, "{guaranteed} and {best_effort} cores");

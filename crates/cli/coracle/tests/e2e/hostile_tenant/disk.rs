@@ -9,7 +9,7 @@ use http::Request;
 use serde_json::{Value, json};
 
 use super::objects::pod;
-use crate::harness::{Cluster, client_of, get_ok, send, send_json};
+use crate::harness::{Cluster, get_ok, send, send_json};
 use crate::hostile_images::inputs::{Tenant, expanding_layer};
 
 const TOOLBOX: &str = "coracle.local/samples/toolbox";
@@ -18,8 +18,8 @@ const TOOLBOX: &str = "coracle.local/samples/toolbox";
 async fn deletions_work_on_a_full_disk_and_the_cluster_recovers() -> Result<()> {
     let Some(builder) = Cluster::start().small_disk(200) else { return Ok(()) };
     let cluster = builder.await?;
-    let staying = Tenant::create(client_of(cluster.data_dir()).await, "staying").await?;
-    let leaving = Tenant::create(client_of(cluster.data_dir()).await, "leaving").await?;
+    let staying = Tenant::create(&cluster, "staying").await?;
+    let leaving = Tenant::create(&cluster, "leaving").await?;
     let application = staying.serve_hello(&cluster.node_ip(0).to_string()).await?;
     leaving.serve_hello(&cluster.node_ip(0).to_string()).await?;
 
@@ -60,7 +60,7 @@ async fn series_of_claims_leaves_space_for_other_namespaces() -> Result<()> {
         tenant.wait_for(&format!("pods/{name}/log"), "status=").await
     };
 
-    let attacker = Tenant::create(client_of(cluster.data_dir()).await, "attacker").await?;
+    let attacker = Tenant::create(&cluster, "attacker").await?;
     for round in 0..5 {
         write_to_new_claim(
             &attacker,
@@ -70,7 +70,7 @@ async fn series_of_claims_leaves_space_for_other_namespaces() -> Result<()> {
         )
         .await?;
     }
-    let victim = Tenant::create(client_of(cluster.data_dir()).await, "victim").await?;
+    let victim = Tenant::create(&cluster, "victim").await?;
     let log =
         write_to_new_claim(&victim, "data", "11Mi", "dd if=/dev/zero of=/data/file bs=1M count=10").await?;
     ensure!(log.contains("status=0"), "{log}");
@@ -81,7 +81,7 @@ async fn series_of_claims_leaves_space_for_other_namespaces() -> Result<()> {
 async fn restores_and_projected_volumes_leave_space() -> Result<()> {
     let Some(builder) = Cluster::start().small_disk(300) else { return Ok(()) };
     let cluster = builder.await?;
-    let tenant = Tenant::create(client_of(cluster.data_dir()).await, "tenant").await?;
+    let tenant = Tenant::create(&cluster, "tenant").await?;
     tenant
         .post("configmaps", &json!({"metadata": {"name": "large"}, "data": {"a": "x".repeat(900_000)}}))
         .await?;

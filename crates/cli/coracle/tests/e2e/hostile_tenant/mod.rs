@@ -12,7 +12,7 @@ use anyhow::{Context as _, Result, ensure};
 use coracle_images::media;
 use coracle_testkit::eventually;
 
-use crate::harness::{Cluster, client_of, get_ok, worker_of};
+use crate::harness::{Cluster, get_ok, worker_of};
 use crate::hostile_images::inputs::{
     SlowRegistry, Tenant, expanding_layer, memory_hungry_upload, slow_layer, sparse_component,
 };
@@ -25,9 +25,9 @@ async fn all_attacks_together_harm_only_the_attacker() -> Result<()> {
     let Some(builder) = Cluster::start().small_disk(DISK_MIB) else { return Ok(()) };
     let cluster = builder.await?;
     cluster.preload_toolbox()?;
-    let device = StolenDevice::steal(cluster.data_dir()).await?;
-    let victim = Tenant::create(client_of(cluster.data_dir()).await, "victim").await?;
-    let attacker = Tenant::create(client_of(cluster.data_dir()).await, "attacker").await?;
+    let device = StolenDevice::steal(&cluster).await?;
+    let victim = Tenant::create(&cluster, "victim").await?;
+    let attacker = Tenant::create(&cluster, "attacker").await?;
     let application = victim.serve_hello(&cluster.node_ip(0).to_string()).await?;
     let worker = worker_of(cluster.process(), victim.namespace)?;
 

@@ -23,6 +23,7 @@ use serde_json::{Value, json};
 use self::generate::{ATTEMPT_BYTES, inflated, seeds, sites};
 use self::schema::Walker;
 use self::subject::{Subject, collection};
+use crate::harness::{Cluster, send_json};
 
 const RANDOM_SEED: u64 = 1;
 const SAMPLED_CASES: usize = 2;
@@ -88,7 +89,7 @@ async fn schema_fields_cannot_exhaust_the_cluster() {
             cases.push((candidate.object, vec![candidate.site]));
         }
     }
-    subject.kill();
+    drop(subject);
     println!("{} fields have a valid example", cases.len());
     assert!(cases.len() >= SAMPLED_CASES);
     run_all(cases.into_iter()).await;
@@ -195,7 +196,6 @@ async fn workloads_of_a_namespace_share_the_limit_on_pending_pods() {
         .await
     };
     subject.observe(work).await.unwrap();
-    subject.kill();
 }
 
 #[tokio::test]
@@ -209,24 +209,32 @@ async fn defaults_cannot_inflate_a_custom_resource() {
 }
 
 #[tokio::test]
-async fn extreme_times_are_never_stored() {
-    let subject = Subject::start().await;
-    let path = "/api/v1/namespaces/default/pods/p";
-    subject.create(&pod(json!({"nodeName": "absent"}))).await;
+async fn extreme_times_are_never_stored() -> Result<()> {
+    let cluster = Cluster::shared();
+    let client = cluster.client();
+    let namespace = cluster.namespace();
+    cluster.create_pod(pod(json!({"nodeName": "absent"}))).await?;
+
+    let path = format!("/api/v1/namespaces/{namespace}/pods/p");
     for seconds in [i64::MAX, 1] {
-        let deleted = subject.send("DELETE", path, &json!({"gracePeriodSeconds": seconds})).await.unwrap();
+        let (code, body) =
+            send_json(&client, "DELETE", &path, &json!({"gracePeriodSeconds": seconds})).await?;
+        ensure!(code < 300, "{code}: {body}");
+        let deleted: Value = serde_json::from_str(&body)?;
         let time = deleted["metadata"]["deletionTimestamp"].as_str().unwrap();
         assert!(time.starts_with('2') && coracle_api::time::UtcTime::parse(time).is_some(), "{time}");
     }
+
+    let leases = format!("/apis/coordination.k8s.io/v1/namespaces/{namespace}/leases");
     let lease = json!({"metadata": {"name": "l"}, "spec": {"renewTime": "2000-01-01T00:00:60.000000Z"}});
-    let created =
-        subject.send("POST", "/apis/coordination.k8s.io/v1/namespaces/default/leases", &lease).await;
-    assert!(created.unwrap_err().to_string().contains("parsing time"));
+    let (code, body) = send_json(&client, "POST", &leases, &lease).await?;
+    ensure!(code >= 400 && body.contains("parsing time"), "{code}: {body}");
+    Ok(())
 }
 
 #[tokio::test]
 async fn the_largest_object_can_be_marked_for_deletion() {
-    let subject = Subject::start().await;
+    let subject = Subject::with_agents(0).await;
     let path = "/apis/apps/v1/namespaces/default/controllerrevisions";
     let mut accepted = 1 << 20;
     let mut rejected = 2 << 20;
@@ -295,7 +303,6 @@ async fn run_all(cases: impl Iterator<Item = Case>) {
                 failures.push(name);
             }
         }
-        subject.kill();
     }
     assert!(failures.is_empty(), "{failures:#?}");
 }

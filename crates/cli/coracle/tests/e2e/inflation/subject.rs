@@ -4,12 +4,11 @@
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
-use coracle_testkit::{Cluster, eventually};
-use rustix::process::{Pid, Signal, kill_process};
+use coracle_testkit::eventually;
 use serde_json::Value;
 
 use super::generate::inflated;
-use crate::harness::{WITH_WORKERS, peak_memory_with_workers_mib, pid_of, testkit_cluster};
+use crate::harness::{Cluster, peak_memory_with_workers_mib};
 
 /// The most resident memory that one object may lead to, in MiB.
 const MEMORY_MIB_MAX: u64 = 768;
@@ -27,8 +26,12 @@ pub(super) struct Subject {
 
 impl Subject {
     pub(super) async fn start() -> Self {
-        let cluster = testkit_cluster().arg(WITH_WORKERS).await.unwrap();
-        let pid = pid_of(cluster.data_dir()).unwrap();
+        Self::with_agents(1).await
+    }
+
+    pub(super) async fn with_agents(agents: u16) -> Self {
+        let cluster = Cluster::start().agents(agents).await.unwrap();
+        let pid = cluster.process().pid().as_raw_nonzero().get();
         Self { cluster, pid }
     }
 
@@ -56,16 +59,15 @@ impl Subject {
         self.send("POST", &path, object).await.unwrap();
     }
 
-    /// Runs `work`. Kills the cluster and fails if it exceeds a limit meanwhile.
+    /// Runs `work`. Fails if the cluster exceeds a limit meanwhile.
     pub(super) async fn observe<T>(&self, work: impl Future<Output = Result<T>>) -> Result<T> {
         let result = tokio::select! {
             result = work => result,
             error = self.watch_limits() => Err(error.unwrap_err()),
         };
-        if result.is_err() {
-            self.kill();
-        }
-        result.with_context(|| self.cluster.log().lines().rev().take(5).collect::<Vec<_>>().join("\n"))
+        result.with_context(|| {
+            self.cluster.process().output().lines().rev().take(5).collect::<Vec<_>>().join("\n")
+        })
     }
 
     /// Waits until the cluster is idle, or has been busy for a while.
@@ -80,13 +82,6 @@ impl Subject {
             previous = now;
         }
         self.livez().await
-    }
-
-    /// Kills the cluster, which is faster than stopping thousands of pods.
-    pub(super) fn kill(&self) {
-        // Both fail only if the cluster has already exited.
-        _ = kill_process(Pid::from_raw(self.pid).unwrap(), Signal::KILL);
-        _ = std::fs::remove_dir_all(self.cluster.data_dir());
     }
 
     async fn watch_limits(&self) -> Result<()> {

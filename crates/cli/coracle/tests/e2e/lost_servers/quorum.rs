@@ -104,15 +104,16 @@ async fn a_leader_is_removed_right_after_it_dies() -> Result<()> {
 #[tokio::test]
 async fn up_explains_missing_servers_and_repairs_a_wiped_one() -> Result<()> {
     let mut trio = Trio::empty();
+    let data = trio.data(1);
     let up = ["up", "--no-console", "--port", "0", "--agents", "0", "--servers", "3"];
-    trio.spawn(1, &up);
+    trio.spawn(1, &coracle(&data, &up));
     trio.process(1).wait_for_output("ready in")?;
     trio.write(1, "precious", "kept").await?;
-    trio.spawn(1, &up[..6]);
+    trio.spawn(1, &coracle(&data, &up[..6]));
     trio.process(1).wait_for_output("`coracle up --servers 3`")?;
     trio.kill(1);
-    std::fs::remove_dir_all(trio.data(1).join("store"))?;
-    trio.spawn(1, &up);
+    std::fs::remove_dir_all(data.join("store"))?;
+    trio.spawn(1, &coracle(&data, &up));
     trio.process(1).wait_for_output("ready in")?;
     assert_eq!(trio.read(1, "precious").await?, "kept");
     Ok(())

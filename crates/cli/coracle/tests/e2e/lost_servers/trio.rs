@@ -1,14 +1,14 @@
 //! Three servers as processes on dedicated loopback addresses.
 
 use std::path::PathBuf;
+use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
-use coracle_test_support::isolated;
 use coracle_testkit::eventually;
 use serde_json::{Value, json};
 
-use crate::harness::{Cluster, Process, coracle, coracle_binary, output, send_json, try_client_of};
+use crate::harness::{Cluster, Process, coracle, output, send_json, try_client_of, wrap};
 
 /// Timeout for one API request, after which it is repeated.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
@@ -17,14 +17,14 @@ const CONFIG_MAPS: &str = "/api/v1/namespaces/default/configmaps";
 /// Servers are numbered from 1; a fourth can join.
 pub(super) struct Trio {
     servers: [Option<Process>; 5],
-    bed: Cluster,
+    cluster: Cluster,
     pub(super) token: String,
 }
 
 impl Trio {
     /// Reserves directories and addresses without starting a server.
     pub(super) fn empty() -> Self {
-        Self { servers: Default::default(), bed: Cluster::machines(), token: String::new() }
+        Self { servers: Default::default(), cluster: Cluster::machines(), token: String::new() }
     }
 
     pub(super) fn new() -> Result<Self> {
@@ -42,11 +42,11 @@ impl Trio {
     }
 
     pub(super) fn ip(&self, n: usize) -> String {
-        self.bed.ip(&format!("m{n}"))
+        self.cluster.ip(&format!("m{n}"))
     }
 
     pub(super) fn data(&self, n: usize) -> PathBuf {
-        self.bed.data(&format!("m{n}"))
+        self.cluster.data(&format!("m{n}"))
     }
 
     /// Runs a command on server `n` and returns its output.
@@ -54,21 +54,18 @@ impl Trio {
         output(&self.data(n), arguments)
     }
 
-    /// Starts `coracle` with the data directory of server `n`, without waiting for it.
-    pub(super) fn spawn(&mut self, n: usize, arguments: &[&str]) {
+    /// Replaces the process of server `n`, without waiting for the new one.
+    pub(super) fn spawn(&mut self, n: usize, command: &Command) {
         self.kill(n);
         // With SIGXFSZ ignored, a file size limit acts like a full disk.
-        let mut command = isolated("sh");
-        command.args(["-c", "trap '' XFSZ; exec \"$@\"", "sh", coracle_binary()]).args(arguments);
-        command.env_remove("KUBECONFIG").env("CORACLE_DATA_DIR", self.data(n));
+        let mut command = wrap(&["sh", "-c", "trap '' XFSZ; exec \"$@\"", "sh"], command);
         self.servers[n] = Some(Process::spawn(&mut command));
     }
 
     /// Starts server `n` without waiting for it.
     pub(super) fn launch(&mut self, n: usize, more: &[&str]) {
-        let name = format!("m{n}");
-        let ip = self.ip(n);
-        self.spawn(n, &[&["server", "--no-console", "--name", &name, "--bind-address", &ip], more].concat());
+        let command = self.cluster.server_command(&format!("m{n}"), &[&["--no-console"], more].concat());
+        self.spawn(n, &command);
     }
 
     pub(super) fn start(&mut self, n: usize, more: &[&str]) -> Result<()> {

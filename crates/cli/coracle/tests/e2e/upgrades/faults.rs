@@ -6,12 +6,12 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::{Result, ensure};
-use coracle_test_support::{isolated, skip, tool};
+use coracle_test_support::{skip, tool};
 use coracle_util::datadir::FORMAT;
 use coracle_util::disk_reserve::Unreserved;
 
 use super::{Signer, UPGRADES, exec_coracle, reports, upgrade, version};
-use crate::harness::{Cluster, Process, failure, output};
+use crate::harness::{Cluster, Process, failure, output, wrap};
 
 #[tokio::test]
 async fn a_node_without_space_delays_no_other_and_upgrades_later() -> Result<()> {
@@ -29,11 +29,8 @@ async fn a_node_without_space_delays_no_other_and_upgrades_later() -> Result<()>
     let token = cluster.token();
     let _b = cluster.launch_agent("b", &token, &[]);
 
-    let agent = cluster.agent_command("a", &[]);
-    let mut small = isolated(unshare);
     let mount = r#"mount -t tmpfs -o size=32m,mode=700 none "$CORACLE_DATA_DIR" && exec "$@""#;
-    small.args(["-Urm", "sh", "-c", mount, "sh"]).arg(agent.get_program()).args(agent.get_args());
-    small.envs(agent.get_envs().filter_map(|(name, value)| Some((name, value?))));
+    let mut small = wrap(&["unshare", "-Urm", "sh", "-c", mount, "sh"], &cluster.agent_command("a", &[]));
     let a = Process::start(small.args(["--server", &cluster.url(), "--token", &token]));
     let disk =
         PathBuf::from(format!("/proc/{}/root{}", a.pid().as_raw_nonzero(), cluster.data("a").display()));

@@ -5,13 +5,13 @@ use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
-use coracle_test_support::{isolated, tool};
+use coracle_test_support::tool;
 use coracle_testkit::eventually;
 use coracle_util::datadir::FORMAT;
 use rustix::process::Signal;
 
 use super::{Signer, exec_coracle, reports, upgrade, version};
-use crate::harness::{Cluster, Process, TIMEOUT, output};
+use crate::harness::{Cluster, Process, TIMEOUT, output, wrap};
 
 /// A healthy agent sends a notification every 50 ms.
 const WATCHDOG_USEC: &str = "300000";
@@ -29,13 +29,8 @@ async fn an_agent_notifies_the_watchdog_unless_it_hangs() -> Result<()> {
 
     // It waits for a server that does not respond.
     server.signal(Signal::STOP);
-    let agent = cluster.agent_command("a", &[]);
-    let mut service = isolated("sh");
-    service
-        .args(["-c", r#"WATCHDOG_PID=$$ exec "$@""#, "sh"])
-        .arg(agent.get_program())
-        .args(agent.get_args());
-    service.envs(agent.get_envs().filter_map(|(name, value)| Some((name, value?))));
+    let mut service =
+        wrap(&["sh", "-c", r#"WATCHDOG_PID=$$ exec "$@""#, "sh"], &cluster.agent_command("a", &[]));
     service.env("NOTIFY_SOCKET", cluster.path("notify")).env("WATCHDOG_USEC", WATCHDOG_USEC);
     let agent = Process::spawn(service.args(["--server", &cluster.url(), "--token", &token]));
     keeps_notifying(&manager)?;
