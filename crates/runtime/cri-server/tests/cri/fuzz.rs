@@ -21,7 +21,7 @@ use tokio::time::timeout;
 use tonic::{Code, Status};
 use wasm_smith::{Config, Module};
 
-use crate::support::{Node, Pod, TIMEOUT, container, idle_container, with_memory_limit};
+use crate::support::{Node, Pod, TIMEOUT, container, exec, idle_container, with_memory_limit};
 
 /// Bytes that are significant to some parser.
 const SPECIAL_BYTES: &[u8] = b"\0\x01\x7f\x80\xff09-+./:#{}[]\",=eE";
@@ -30,6 +30,7 @@ const SANDBOX: [u8; 64] = [b's'; 64];
 const CONTAINER: [u8; 64] = [b'c'; 64];
 /// How long a guest may run before it is stopped.
 const RUN_TIME: Duration = Duration::from_millis(20);
+const ATTEMPT_IMAGE: &str = "coracle.local/attempt:latest";
 /// See [`count_panics`].
 static PANICS: AtomicUsize = AtomicUsize::new(0);
 
@@ -397,15 +398,20 @@ fn request() {
 
 /// Loads `wasm` as an image and tries to run it in a container.
 async fn try_run(node: &Node, wasm: &[u8]) -> Result<(), Status> {
-    const NAME: &str = "coracle.local/attempt:latest";
-    node.store.load(wasm, NAME).map_err(|error| Status::invalid_argument(error.to_string()))?;
-    let mut config = with_memory_limit(container("cli", &["args"]), 64 << 20);
-    config.image = Some(ImageSpec { image: NAME.to_owned(), ..Default::default() });
+    let config = ContainerConfig { args: vec!["args".to_owned()], ..load_attempt(node, wasm)? };
     let pod = node.sandbox("attempt").await;
     let outcome = run_lifecycle(&pod, config).await;
     remove(node, pod.id).await;
-    node.store.remove(NAME).unwrap();
+    node.store.remove(ATTEMPT_IMAGE).unwrap();
     outcome
+}
+
+/// Loads `wasm` as [`ATTEMPT_IMAGE`], and returns a container that runs it.
+fn load_attempt(node: &Node, wasm: &[u8]) -> Result<ContainerConfig, Status> {
+    node.store.load(wasm, ATTEMPT_IMAGE).map_err(|error| Status::invalid_argument(error.to_string()))?;
+    let mut config = with_memory_limit(container("cli", &[]), 64 << 20);
+    config.image = Some(ImageSpec { image: ATTEMPT_IMAGE.to_owned(), ..Default::default() });
+    Ok(config)
 }
 
 fn change_bytes(data: &mut Vec<u8>, _: &[Vec<u8>], random: &mut Random) {
@@ -474,32 +480,75 @@ const EDGES: [i64; 24] = [
     -1,
 ];
 
-/// Calls every WASI 0.1 function with boundary pointers, lengths and descriptors.
+/// The bytes of input for one sequence of calls.
+const SEQUENCE_BYTES: usize = 40;
+
+/// Calls every WASI 0.1 function with boundary pointers, lengths and descriptors. An input is one module with many
+/// sequences of calls. Each runs in a separate instance, because a trap ends it.
 #[test]
 fn calls() {
-    // Two buffers and two paths at low addresses, for calls to use.
-    let memory = r#"(memory (export "memory") 1) (data (i32.const 0) "\10\00\00\00\08\00\00\00a/b\00\01\00\00\00tmp/file")"#;
-    let seeds: Vec<Vec<u8>> = (0..FUNCTIONS.len() as u8).map(|function| vec![function; 40]).collect();
+    let seed: Vec<u8> = (0..FUNCTIONS.len() as u8).flat_map(|function| [function; SEQUENCE_BYTES]).collect();
     let change = |data: &mut Vec<u8>, _: &[Vec<u8>], random: &mut Random| {
         data.iter_mut().for_each(|byte| *byte = random.next(256) as u8);
     };
-    run("calls", &seeds, change, async |node, data| {
-        // Each call takes one byte for its function, and one for each parameter.
-        let mut bytes = data.iter().map(|byte| usize::from(*byte));
-        let mut body = String::new();
-        while let Some(function) = bytes.next() {
-            let (name, parameters) = FUNCTIONS[function % FUNCTIONS.len()];
-            for kind in parameters.split_whitespace() {
-                let value = EDGES[bytes.next().unwrap_or_default() % EDGES.len()];
-                body.push_str(&format!("({kind}.const {value})"));
-            }
-            body.push_str(&format!("(call ${name}) drop "));
+    run("calls", &[seed], change, async |node, data| {
+        let sequences: Vec<String> = data.chunks(SEQUENCE_BYTES).map(call_sequence).collect();
+        let config = load_attempt(node, &module_of(&sequences)).expect("a valid module was rejected");
+        let pod = node.sandbox("attempt").await;
+        let id = pod.run(config).await;
+
+        let commands = (1..=sequences.len()).map(|index| vec!["x"; index + 1]);
+        let id = &id;
+        let runs = commands.map(async |command| expect_response(exec(node, id, &command, 1)).await);
+        for outcome in futures::future::join_all(runs).await {
+            // Some calls block.
+            assert!(
+                outcome.as_ref().err().is_none_or(|status| status.code() == Code::DeadlineExceeded),
+                "{outcome:?}"
+            );
         }
-        // Import only what is used: each signature needs a trampoline compiled.
-        let start = imports(|name| body.contains(&format!("${name})")));
-        let text = format!(r#"(module {start} {memory} (func (export "_start") {body}))"#);
-        try_run(node, &wat::parse_str(text).unwrap()).await.expect("a valid module was rejected");
+
+        remove(node, pod.id).await;
+        node.store.remove(ATTEMPT_IMAGE).unwrap();
     });
+}
+
+/// Each call takes one byte for its function, and one for each parameter.
+fn call_sequence(data: &[u8]) -> String {
+    let mut bytes = data.iter().map(|byte| usize::from(*byte));
+    let mut body = String::new();
+    while let Some(function) = bytes.next() {
+        let (name, parameters) = FUNCTIONS[function % FUNCTIONS.len()];
+        for kind in parameters.split_whitespace() {
+            let value = EDGES[bytes.next().unwrap_or_default() % EDGES.len()];
+            body.push_str(&format!("({kind}.const {value})"));
+        }
+        body.push_str(&format!("(call ${name}) drop "));
+    }
+    body
+}
+
+/// A module that runs the Nth sequence if it has N arguments, and sleeps if it has none.
+fn module_of(sequences: &[String]) -> Vec<u8> {
+    let imports = imports(|_| true);
+    let functions: String =
+        sequences.iter().enumerate().map(|(index, body)| format!("(func $f{index} {body})")).collect();
+    let names: String = (0..sequences.len()).map(|index| format!("$f{index} ")).collect();
+    let text = format!(
+        r#"(module {imports}
+            (memory (export "memory") 1)
+            ;; Two buffers and two paths at low addresses, for calls to use.
+            (data (i32.const 0) "\10\00\00\00\08\00\00\00a/b\00\01\00\00\00tmp/file")
+            (table funcref (elem $sleep $sleep {names}))
+            {functions}
+            (func $sleep
+                (i64.store (i32.const 2072) (i64.const 3_600_000_000_000))
+                (drop (call $poll_oneoff (i32.const 2048) (i32.const 2112) (i32.const 1) (i32.const 2160))))
+            (func (export "_start")
+                (drop (call $args_sizes_get (i32.const 2168) (i32.const 2172)))
+                (call_indirect (i32.load (i32.const 2168)))))"#
+    );
+    wat::parse_str(text).unwrap()
 }
 
 /// Valid modules that call WASI with arbitrary arguments.
