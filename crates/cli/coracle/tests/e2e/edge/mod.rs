@@ -178,7 +178,7 @@ fn devices_behind_nat_work_as_nodes() {
         let url = format!("http://127.0.0.1:{port}/");
         try_stdout(homes[1].device.command("curl").args(["-fsS", "-m", "3", &url]))
     };
-    own_port(30_001).and(own_port(30_003)).unwrap();
+    until("both node ports of node b", || own_port(30_001).and(own_port(30_003)));
     kubectl.run("delete node b").unwrap();
     until("node b to be disconnected", || {
         own_port(30_001).or(own_port(30_003)).map_or(Ok(()), |text| bail!(text))
@@ -208,7 +208,13 @@ fn assert_kubelets_reachable(kubectl: &Kubectl, dir: &Path) {
 fn pods_reach_each_other(kubectl: &Kubectl, homes: &[Home; 2]) {
     // API, pod and image traffic all shared one connection, and no port is listening.
     for home in homes {
-        assert_eq!((home.sockets("established").len(), home.sockets("listening")), (1, Vec::new()));
+        assert_eq!(home.sockets("listening"), Vec::new());
+        // A device briefly has a second one while it dials another server, as it does after a late heartbeat.
+        until("a single connection", || {
+            let connections = home.sockets("established");
+            ensure!(connections.len() == 1, "{connections:?}");
+            Ok(())
+        });
     }
     for (from, to) in [("a", "b"), ("b", "a"), ("near", "a"), ("b", "near")] {
         kubectl.connects(from, to);
@@ -224,7 +230,7 @@ fn pods_reach_each_other(kubectl: &Kubectl, homes: &[Home; 2]) {
     });
     let own_port = || try_stdout(homes[0].device.command("curl").args(curl("http://127.0.0.1:30002/")));
     until("a device's node port", || containing(own_port()?, "web-b"));
-    kubectl.run("exec box-a -- nc -z -w 10 kubernetes.default 443").unwrap();
+    until("the API server's Service", || kubectl.run("exec box-a -- nc -z -w 10 kubernetes.default 443"));
 }
 
 fn assert_policies_enforced(kubectl: &Kubectl) {

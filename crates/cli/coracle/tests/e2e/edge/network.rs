@@ -118,14 +118,18 @@ impl Home {
         self.device.sh("ip address flush dev eth0; ip address add 192.168.1.3/24 dev eth0; ip route add default via 192.168.1.1");
     }
 
-    /// Sets the packet loss in each direction.
-    pub(super) fn set_loss(&self, percent: u8) {
+    /// Sets the share of packets that the router drops, at regular intervals.
+    ///
+    /// Random loss would make waits unbounded. At 30%, half of all round trips fail, and TCP doubles its
+    /// retransmission timeout after each of them.
+    pub(super) fn set_loss(&self, percent: u16) {
         self.router.sh("nft flush chain ip router faults");
         if percent > 0 {
-            self.router.sh(&format!(
-                "nft 'add rule ip router faults numgen random mod 100 <= {} drop'",
-                percent - 1
-            ));
+            let dropped: Vec<String> =
+                (0..percent).map(|index| (index * 100 / percent).to_string()).collect();
+            let dropped = dropped.join(", ");
+            self.router
+                .sh(&format!("nft 'add rule ip router faults numgen inc mod 100 {{ {dropped} }} drop'"));
         }
     }
 
