@@ -45,7 +45,7 @@ pub(crate) use self::procfs::children_of;
 #[cfg(all(target_os = "linux", debug_assertions))]
 pub(crate) use self::procfs::stat_field;
 #[cfg(target_os = "linux")]
-pub(crate) use self::procfs::{peak_memory_mib, peak_memory_with_workers_mib, pid_of, worker_of};
+pub(crate) use self::procfs::{peak_memory_mib, peak_memory_with_workers_mib, worker_of};
 pub(crate) use self::shell::Shell;
 pub(crate) use self::traffic::{assert_sheds_idle_connections, get_ok, get_web, wait_for_response};
 pub(crate) use self::wait::{TIMEOUT, retry, retry_within};

@@ -1,17 +1,11 @@
 //! The memory use and the children of a process, from `/proc`.
 #![cfg_attr(not(target_os = "linux"), allow(dead_code, reason = "mostly Linux tests use it"))]
 
-use std::path::Path;
 use std::str::FromStr;
 
 use anyhow::{Context as _, Result, bail};
 
 use super::Process;
-
-/// The ID of the process that has locked a data directory.
-pub(crate) fn pid_of(data: &Path) -> Result<i32> {
-    Ok(std::fs::read_to_string(data.join("LOCK"))?.parse()?)
-}
 
 /// The highest resident memory that a process has had.
 pub(crate) fn peak_memory_mib(pid: i32) -> Result<u64> {
