@@ -9,7 +9,8 @@ const JSON: &str = "-H 'Content-Type: application/json'";
 
 #[tokio::test]
 async fn tokens_have_only_their_role() {
-    let Some(cluster) = Cluster::local(&[], &[]) else { return };
+    let Some(cluster) = Cluster::shared_with_tools() else { return };
+    let namespace = cluster.namespace();
     std::fs::write(cluster.path("cli.wasm"), CLI).unwrap();
     cluster.sh("kubectl create secret generic billing --from-literal KEY=private");
     cluster.sh("coracle deploy cli.wasm --name other --type job");
@@ -41,10 +42,10 @@ async fn tokens_have_only_their_role() {
         (2, "PATCH apps/shop?env=A=1&dryRun=All", String::new()),
         (2, "GET apps/shop/keyvalue", String::new()),
         (4, "PATCH apps/shop?secret=billing&dryRun=All", String::new()),
-        (4, "GET /api/v1/namespaces/default/secrets/billing", String::new()),
-        (4, "POST /api/v1/namespaces/default/pods?dryRun=All", data(pod)),
-        (4, "POST /apis/batch/v1/namespaces/default/jobs?dryRun=All", data(job)),
-        (4, "POST /api/v1/namespaces/default/serviceaccounts/default/token", data(json!({}))),
+        (4, "GET /api/v1/namespaces/NAMESPACE/secrets/billing", String::new()),
+        (4, "POST /api/v1/namespaces/NAMESPACE/pods?dryRun=All", data(pod)),
+        (4, "POST /apis/batch/v1/namespaces/NAMESPACE/jobs?dryRun=All", data(job)),
+        (4, "POST /api/v1/namespaces/NAMESPACE/serviceaccounts/default/token", data(json!({}))),
         (4, "POST tokens", data(json!({"name": "child", "role": "deploy"}))),
         (5, "GET /coracle/v1/namespaces/kube-system/apps", String::new()),
     ];
@@ -52,7 +53,7 @@ async fn tokens_have_only_their_role() {
     for (number, role) in roles.into_iter().enumerate() {
         let api = cluster.rest(&format!("token-{number} --role {role}"));
         for (least, request, flags) in &requests {
-            let (code, body) = api.send(request, flags);
+            let (code, body) = api.send(&request.replace("NAMESPACE", namespace), flags);
             let is_expected = if number >= *least { code < 300 } else { code == 403 };
             assert!(is_expected, "{role}: {request}: {code} {body}");
         }
@@ -97,7 +98,7 @@ async fn tokens_have_only_their_role() {
 
 #[test]
 fn secret_variables_are_copied_only_by_those_who_may_change_their_app() {
-    let Some(cluster) = Cluster::local(&[], &[]) else { return };
+    let Some(cluster) = Cluster::shared_with_tools() else { return };
     std::fs::write(cluster.path("cli.wasm"), CLI).unwrap();
     cluster.sh("coracle app secret set -a shop KEY=a OLD=b");
 
@@ -118,7 +119,7 @@ fn secret_variables_are_copied_only_by_those_who_may_change_their_app() {
 
 #[tokio::test]
 async fn previews_are_isolated_copies() {
-    let Some(cluster) = Cluster::local(&[], &[]) else { return };
+    let Some(cluster) = Cluster::shared_with_tools() else { return };
     std::fs::write(cluster.path("cli.wasm"), CLI).unwrap();
     cluster.sh("kubectl create secret generic billing --from-literal BILLING=private");
     cluster.sh(
@@ -158,8 +159,6 @@ async fn previews_are_isolated_copies() {
     assert_eq!(cluster.sh("coracle app kv get -a shop key"), "value");
 }
 
-const DEPLOY: &str = "coracle deploy coracle.local/samples/hello --name shop";
-
 /// A script that prints the status of a request for a path of an application's first host, without TLS.
 fn visit(app: &str, path: &str, flags: &str) -> String {
     let url = format!("$(kubectl get app {app} -o 'jsonpath={{.status.hosts[0].urls[1]}}')");
@@ -168,66 +167,70 @@ fn visit(app: &str, path: &str, flags: &str) -> String {
 
 #[tokio::test]
 async fn password_protects_previews_and_retained_data() {
+    const DEPLOY: &str = "coracle deploy coracle.local/samples/hello --name guarded";
     const LOGIN: &str = "-u ann:s3cret";
-    let Some(cluster) = Cluster::local(&[], &[]) else { return };
-    cluster.sh("echo s3cret | coracle app password set ann -a shop");
+    let Some(cluster) = Cluster::shared_with_tools() else { return };
+    cluster.sh("echo s3cret | coracle app password set ann -a guarded");
     cluster.sh(&format!(
-        "{DEPLOY} -e A=1; {DEPLOY} --replace; coracle app rollback shop; {DEPLOY} --preview pr"
+        "{DEPLOY} -e A=1; {DEPLOY} --replace; coracle app rollback guarded; {DEPLOY} --preview pr"
     ));
-    for app in ["shop", "shop--pr"] {
+    for app in ["guarded", "guarded--pr"] {
         assert_eq!(cluster.sh(&visit(app, "/", "")), "401");
         cluster.until(&visit(app, "/", LOGIN), "200").await;
     }
-    let visible = cluster.sh("kubectl get apps,releases,ingresses -o yaml; coracle app status shop -o json");
+    let visible =
+        cluster.sh("kubectl get apps,releases,ingresses -o yaml; coracle app status guarded -o json");
     assert!(!visible.contains("s3cret") && !visible.contains("$2b$"), "{visible}");
 
     cluster.sh(&format!("{DEPLOY} --allowed-address 192.0.2.0/24"));
-    cluster.until(&visit("shop--pr", "/", LOGIN), "403").await;
+    cluster.until(&visit("guarded--pr", "/", LOGIN), "403").await;
     let unset_address = format!("{DEPLOY} --preview pr --unset allowed-address");
-    for removal in ["coracle app password unset -a shop--pr", unset_address.as_str()] {
+    for removal in ["coracle app password unset -a guarded--pr", unset_address.as_str()] {
         let error = cluster.try_sh(removal).unwrap_err().to_string();
-        assert!(error.contains("of its original, shop") && error.contains("hint: remove the"), "{error}");
+        assert!(error.contains("of its original, guarded") && error.contains("hint: remove the"), "{error}");
     }
-    cluster.sh(&format!("coracle app delete shop; {DEPLOY}"));
-    for app in ["shop", "shop--pr"] {
+    cluster.sh(&format!("coracle app delete guarded; {DEPLOY}"));
+    for app in ["guarded", "guarded--pr"] {
         assert_eq!(cluster.sh(&visit(app, "/", LOGIN)), "403");
     }
 
     cluster.sh(&format!("{DEPLOY} --unset allowed-address"));
-    cluster.until(&visit("shop", "/", ""), "401").await;
-    cluster.sh("coracle app password unset -a shop");
-    cluster.until(&visit("shop--pr", "/", ""), "200").await;
+    cluster.until(&visit("guarded", "/", ""), "401").await;
+    cluster.sh("coracle app password unset -a guarded");
+    cluster.until(&visit("guarded--pr", "/", ""), "200").await;
 
-    cluster.sh("echo other | coracle app password set bob -a shop");
-    cluster.until(&visit("shop--pr", "/", ""), "401").await;
-    cluster.sh(&format!("coracle app delete shop --delete-data; {DEPLOY}"));
-    assert_eq!(cluster.sh(&visit("shop--pr", "/", "")), "401");
+    cluster.sh("echo other | coracle app password set bob -a guarded");
+    cluster.until(&visit("guarded--pr", "/", ""), "401").await;
+    cluster.sh(&format!("coracle app delete guarded --delete-data; {DEPLOY}"));
+    assert_eq!(cluster.sh(&visit("guarded--pr", "/", "")), "401");
 
-    cluster.sh(&format!("coracle app delete shop--pr; coracle app delete shop --delete-data; {DEPLOY}"));
-    cluster.until(&visit("shop", "/", ""), "200").await;
+    cluster
+        .sh(&format!("coracle app delete guarded--pr; coracle app delete guarded --delete-data; {DEPLOY}"));
+    cluster.until(&visit("guarded", "/", ""), "200").await;
 }
 
 #[tokio::test]
 async fn scheduled_paths_annotations_and_certificates_protect_an_application() {
-    let Some(cluster) = Cluster::local(&[], &[]) else { return };
+    const DEPLOY: &str = "coracle deploy coracle.local/samples/hello --name tidy";
+    let Some(cluster) = Cluster::shared_with_tools() else { return };
     cluster.sh(&format!("{DEPLOY} --schedule '@every 2s /cleanup'; {DEPLOY} --preview pr"));
-    for (app, path) in [("shop", "/cleanup"), ("shop", "//a/../%43leanup/;b?c"), ("shop--pr", "/cleanup")] {
+    for (app, path) in [("tidy", "/cleanup"), ("tidy", "//a/../%43leanup/;b?c"), ("tidy--pr", "/cleanup")] {
         assert_eq!(cluster.sh(&visit(app, path, "")), "403", "{app} {path}");
     }
-    assert_eq!(cluster.sh(&visit("shop", "/", "")), "200");
+    assert_eq!(cluster.sh(&visit("tidy", "/", "")), "200");
     cluster
-        .until("kubectl get app shop -o 'jsonpath={.status.schedules[0].lastRun.result}'", "Succeeded")
+        .until("kubectl get app tidy -o 'jsonpath={.status.schedules[0].lastRun.result}'", "Succeeded")
         .await;
     cluster.sh(&format!("{DEPLOY} --schedule '@every 2s /cleanup public'"));
-    cluster.until(&visit("shop", "/cleanup", ""), "200").await;
+    cluster.until(&visit("tidy", "/cleanup", ""), "200").await;
 
     cluster.sh("kubectl create secret generic users --from-literal 'auth=ann:{PLAIN}secret'
-         kubectl annotate ingress shop nginx.ingress.kubernetes.io/auth-type=basic \
+         kubectl annotate ingress tidy nginx.ingress.kubernetes.io/auth-type=basic \
            nginx.ingress.kubernetes.io/auth-secret=users");
-    cluster.until(&visit("shop--pr", "/", ""), "401").await;
+    cluster.until(&visit("tidy--pr", "/", ""), "401").await;
 
     cluster.sh(&format!("{DEPLOY} --issuer cluster --unset schedule"));
-    cluster.until(&visit("shop", "/", ""), "308").await;
-    assert_eq!(cluster.sh(&visit("shop", "/", "-X OPTIONS -H 'Max-Forwards: 0'")), "308");
-    assert_eq!(cluster.sh(&visit("shop", "/", "-kL")), "401");
+    cluster.until(&visit("tidy", "/", ""), "308").await;
+    assert_eq!(cluster.sh(&visit("tidy", "/", "-X OPTIONS -H 'Max-Forwards: 0'")), "308");
+    assert_eq!(cluster.sh(&visit("tidy", "/", "-kL")), "401");
 }

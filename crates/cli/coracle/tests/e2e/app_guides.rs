@@ -2,7 +2,7 @@
 
 use coracle_test_support::tool;
 
-use crate::harness::{Cluster, Steps, expect_exit, guide, url_of};
+use crate::harness::{Cluster, Steps, expect_exit, guide};
 
 const HELLO: &[u8] = include_bytes!("../../../../../wasm-samples/prebuilt/hello.wasm");
 /// Exports both an HTTP handler and a command.
@@ -10,7 +10,7 @@ const EITHER: &[u8] = include_bytes!("../../../../../wasm-samples/prebuilt/eithe
 
 #[tokio::test]
 async fn workers_and_jobs() {
-    let Some(cluster) = Cluster::local(&[], &[]) else { return };
+    let Some(cluster) = Cluster::shared_with_tools() else { return };
     let steps: [String; 9] = guide("guides/applications/workers-and-jobs.md").try_into().unwrap();
     let [run_module, deploy_worker, inspect_worker, job_steps @ ..] = steps;
     let [deploy_job, run_job, detach, schedule, inspect_job, clean_up] = job_steps;
@@ -58,14 +58,14 @@ fn kubectl_and_helm() {
 
 #[test]
 fn token_for_one_application() {
-    let Some(cluster) = cluster_with_module() else { return };
+    let Some(cluster) = Cluster::local(&[], &[]).map(with_module) else { return };
     let steps: [String; 4] = guide("guides/applications/permissions.md").try_into().unwrap();
     let [create, operate, add_secret, revoke] = steps;
 
     cluster.sh("kubectl create secret generic billing --from-literal KEY=private");
     cluster.sh(&create);
     let operate = operate
-        .replace("https://127.0.0.1:6443", &url_of(cluster.data_dir()))
+        .replace("https://127.0.0.1:6443", &cluster.url())
         .replace("~/.local/share/coracle", cluster.data_dir().to_str().unwrap());
     assert!(cluster.sh(&operate).contains("system:serviceaccount:default:access-token-ci"));
 
@@ -91,7 +91,7 @@ fn release_command_and_preview() {
 
 #[test]
 fn release_settings() {
-    let Some(cluster) = cluster_with_module() else { return };
+    let Some(cluster) = Cluster::shared_with_tools().map(with_module) else { return };
     for heading in ["Restart unhealthy pods", "Graceful shutdown", "Scheduled requests"] {
         cluster.sh(&section("releases.md", heading).next());
     }
@@ -108,7 +108,7 @@ fn release_settings() {
 
 #[test]
 fn exclusive_and_shared_volumes() {
-    let Some(cluster) = cluster_with_module() else { return };
+    let Some(cluster) = Cluster::shared_with_tools().map(with_module) else { return };
     cluster.sh(&section("volumes.md", "Give an application a volume").next());
     assert_eq!(field(&cluster, "app/app", ".status.volumeClaim"), "app-data");
     assert_eq!(field(&cluster, "deployment/app", ".spec.strategy.type"), "Recreate");
@@ -120,7 +120,7 @@ fn exclusive_and_shared_volumes() {
 
 #[test]
 fn certificate_for_each_host() {
-    let Some(cluster) = cluster_with_module() else { return };
+    let Some(cluster) = Cluster::local(&[], &[]).map(with_module) else { return };
     let mut steps = section("certificates.md", "Certificates for an application");
     cluster.sh(&steps.next());
     let printed = cluster.sh(&steps.next());
@@ -128,11 +128,10 @@ fn certificate_for_each_host() {
     assert_eq!(ready.count(), 2, "{printed}");
 }
 
-/// Starts a cluster whose working directory has the `app.wasm` that the guides require.
-fn cluster_with_module() -> Option<Cluster> {
-    let cluster = Cluster::local(&[], &[])?;
+/// Writes the `app.wasm` that the guides require to the working directory.
+fn with_module(cluster: Cluster) -> Cluster {
     std::fs::write(cluster.path("app.wasm"), HELLO).unwrap();
-    Some(cluster)
+    cluster
 }
 
 fn section(page: &str, heading: &str) -> Steps {

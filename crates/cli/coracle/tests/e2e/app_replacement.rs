@@ -9,7 +9,8 @@ const COMMAND: &str = r#"(module (memory (export "memory") 1) (func (export "_st
 
 #[test]
 fn upload_and_rollback_keep_settings_secrets_and_data() {
-    let Some(cluster) = Cluster::local(&[], &[]) else { return };
+    let Some(cluster) = Cluster::shared_with_tools() else { return };
+    let host = cluster.unique_host("localhost");
     std::fs::write(cluster.path("shop.wasm"), GUEST_P2).unwrap();
     std::fs::write(cluster.path("command.wasm"), wat::parse_str(COMMAND).unwrap()).unwrap();
     let api = cluster.rest("ci --role deploy --app shop");
@@ -23,10 +24,10 @@ fn upload_and_rollback_keep_settings_secrets_and_data() {
     set("secret generic", "PASSWORD=leaked");
     set("configmap", "COLOR=red");
     cluster.sh("coracle app secret set -a shop KEY=leaked");
-    let url = cluster.deploy(
-        "coracle deploy shop.wasm --secret shop --config-map shop -e MODE=live -e TOKEN=leaked --host shop.localhost \
+    let url = cluster.deploy(&format!(
+        "coracle deploy shop.wasm --secret shop --config-map shop -e MODE=live -e TOKEN=leaked --host {host} \
          --drain-timeout 1s",
-    );
+    ));
     let variables = |names: &[&str]| {
         cluster.wait_for_rollout("shop");
         names.iter().map(|name| cluster.get(&format!("{url}/?env,{name}"))).collect::<Vec<_>>()
@@ -63,8 +64,8 @@ fn upload_and_rollback_keep_settings_secrets_and_data() {
 #[test]
 fn default_name_belongs_to_one_project() {
     let Some(_) = tool("git") else { return };
-    let Some(cluster) = Cluster::local(&["--agents", "0"], &[]) else { return };
-    // A job is released without a node.
+    let Some(cluster) = Cluster::shared_with_tools() else { return };
+    // A job is released without starting a pod.
     let script = |source: &str| format!("coracle deploy {source} --type job");
     let deploy = |source: &str| cluster.sh(&script(source)).split(' ').next().unwrap().to_owned();
     let refusal = |source: &str| expect_exit(1, &mut cluster.script(&script(source))).1;

@@ -83,7 +83,7 @@ async fn data_moves_to_another_node_and_the_stale_copy_is_retained() {
 /// Each step of a switch must wake the controller, even if nothing else about the App changes.
 #[test]
 fn repeated_restores_complete() {
-    let Some(cluster) = crate::harness::Cluster::local(&[], &[]) else { return };
+    let Some(cluster) = Cluster::local(&[], &[]) else { return };
     cluster.sh("coracle deploy coracle.local/samples/hello --name web --sqlite default");
     cluster.sh("coracle app sql -a web 'CREATE TABLE t (a)' && coracle app backup create -a web");
     for _ in 0..12 {
@@ -93,7 +93,7 @@ fn repeated_restores_complete() {
 
 #[tokio::test]
 async fn only_retained_data_reaches_a_later_application() {
-    let Some(cluster) = crate::harness::Cluster::local(&[], &[]) else { return };
+    let Some(cluster) = Cluster::local(&[], &[]) else { return };
     fs::write(cluster.path("counter.wasm"), COUNTER).unwrap();
     let deploy = "coracle deploy counter.wasm --name counter --type job --volume 1Mi --key-value-store node";
     let count = || cluster.sh("coracle run -a counter").split_whitespace().next().unwrap().to_owned();

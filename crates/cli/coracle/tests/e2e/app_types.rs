@@ -2,7 +2,7 @@
 
 use anyhow::{Result, ensure};
 
-use crate::harness::{Cluster, Shell, expect_exit, ready_condition};
+use crate::harness::{Cluster, expect_exit, ready_condition};
 
 const HELLO: &str = "coracle.local/samples/hello";
 /// Pauses for a second, and starts over.
@@ -41,7 +41,7 @@ fn assert_contains(text: &str, expected: &[&str]) {
 
 #[tokio::test]
 async fn job_runs_on_request_and_on_a_schedule() {
-    let Some(cluster) = Cluster::local(&[], &[]) else { return };
+    let Some(cluster) = Cluster::shared_with_tools() else { return };
     write_task(&cluster, "");
     cluster.sh("mkdir -p project/data project/sql/init; cp task.wasm project; cd project
         echo seed > data/seed.txt; echo 'SELECT 1' > sql/init/up.sql");
@@ -113,52 +113,52 @@ async fn release_waits_for_an_offline_device() -> Result<()> {
     let _server = cluster.launch_server(&[]);
     let token = cluster.device_token(&["--node-label=role=sensor"]);
     let start = || cluster.launch_agent("edge-1", &token, &["--autonomous"]);
-    let shell = Shell::new(&cluster.path(""), &cluster.data("server-1").join("kubeconfig"));
     let agent = start();
     cluster.ready(NODE).await?;
     ensure!(agent.stop().success());
     cluster.until_object(NODE, |node| ready_condition(node)["status"] != "True").await?;
 
     let run = format!("coracle deploy {HELLO} --type worker --each-node role=sensor");
-    let error = expect_exit(1, &mut shell.script(&format!("{run} --timeout 10s"))).1;
+    let error = expect_exit(1, &mut cluster.script(&format!("{run} --timeout 10s"))).1;
     assert_contains(
         &error,
         &["timed out: waiting for 1 offline", "release 1 continues when a node reconnects"],
     );
-    assert_contains(&shell.sh("coracle app status hello"), &["0 updated, 0 pending, 0 failed, 1 offline"]);
+    assert_contains(&cluster.sh("coracle app status hello"), &["0 updated, 0 pending, 0 failed, 1 offline"]);
 
     let _agent = start();
-    assert_eq!(shell.sh(&run), "hello is running as a worker\nup to date on 1 node");
+    assert_eq!(cluster.sh(&run), "hello is running as a worker\nup to date on 1 node");
     Ok(())
 }
 
 #[test]
 fn restart_stop_and_start_create_no_release() {
-    let Some(cluster) = Cluster::local(&[], &[]) else { return };
-    let url = cluster.deploy(&format!("coracle deploy {HELLO} --name web"));
+    let Some(cluster) = Cluster::shared_with_tools() else { return };
+    let host = cluster.unique_host("localhost");
+    let url = cluster.deploy(&format!("coracle deploy {HELLO} --name resumed"));
     let first = cluster.get(&url);
-    assert_contains(&cluster.sh("coracle app restart web"), &["web is available at"]);
+    assert_contains(&cluster.sh("coracle app restart resumed"), &["resumed is available at"]);
     let second = cluster.get(&url);
-    assert!(second.starts_with("Hello from web-") && second != first, "{first} {second}");
+    assert!(second.starts_with("Hello from resumed-") && second != first, "{first} {second}");
 
-    assert_eq!(cluster.sh("coracle app stop web"), "web is stopped");
-    assert_contains(&status(&cluster, "web"), &["(Stopped)", "Ready pods: 0/0"]);
-    assert_eq!(cluster.sh("coracle app scale web --replicas 2"), "web is stopped");
-    assert_contains(&cluster.sh("coracle app start web"), &["web is available at"]);
-    assert_contains(&cluster.get(&url), &["Hello from web-"]);
+    assert_eq!(cluster.sh("coracle app stop resumed"), "resumed is stopped");
+    assert_contains(&status(&cluster, "resumed"), &["(Stopped)", "Ready pods: 0/0"]);
+    assert_eq!(cluster.sh("coracle app scale resumed --replicas 2"), "resumed is stopped");
+    assert_contains(&cluster.sh("coracle app start resumed"), &["resumed is available at"]);
+    assert_contains(&cluster.get(&url), &["Hello from resumed-"]);
 
-    cluster.sh("coracle app host add -a web other.localhost");
+    cluster.sh(&format!("coracle app host add -a resumed {host}"));
     let expected =
-        ["Latest release: 1 (Serving)", "Ready pods: 2/2", "Restarts: 0", "other.localhost (Ready)"];
-    assert_contains(&status(&cluster, "web"), &expected);
-    cluster.sh("coracle app scale web --target-cpu 250m --max-replicas 3");
-    assert_eq!(cluster.sh("kubectl get hpa web -o jsonpath={.spec.maxReplicas}"), "3");
+        ["Latest release: 1 (Serving)", "Ready pods: 2/2", "Restarts: 0", &format!("{host} (Ready)")];
+    assert_contains(&status(&cluster, "resumed"), &expected);
+    cluster.sh("coracle app scale resumed --target-cpu 250m --max-replicas 3");
+    assert_eq!(cluster.sh("kubectl get hpa resumed -o jsonpath={.spec.maxReplicas}"), "3");
 
     // A release waits until the application is started.
-    cluster.sh("coracle app stop web");
-    assert_eq!(cluster.sh("coracle app env set -a web MODE=live"), "web is stopped");
-    cluster.sh("coracle app start web");
-    assert_contains(&status(&cluster, "web"), &["Latest release: 2 (Serving)"]);
+    cluster.sh("coracle app stop resumed");
+    assert_eq!(cluster.sh("coracle app env set -a resumed MODE=live"), "resumed is stopped");
+    cluster.sh("coracle app start resumed");
+    assert_contains(&status(&cluster, "resumed"), &["Latest release: 2 (Serving)"]);
 }
 
 #[test]

@@ -2,6 +2,7 @@
 
 use std::fs;
 use std::sync::atomic::{AtomicI64, Ordering};
+use std::time::Duration;
 
 use serde_json::{Value, json};
 
@@ -12,6 +13,9 @@ const SEED: &str = "CREATE TABLE visits (note TEXT); CREATE TABLE t (id INTEGER 
     WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n LIMIT 500)
     INSERT INTO t SELECT i, random(), zeroblob(900) FROM n; CREATE INDEX i ON t (v);
     CREATE TRIGGER touch AFTER INSERT ON visits BEGIN UPDATE t SET v = random() WHERE id % 20 = 0; END";
+
+/// Leaves CPU time to the backups.
+const VISIT_PAUSE: Duration = Duration::from_millis(15);
 
 #[test]
 fn backups_during_writes_are_consistent_and_complete() {
@@ -44,6 +48,7 @@ fn backups_during_writes_are_consistent_and_complete() {
         while !backups.is_finished() {
             let response = machine.get(&url);
             assert_eq!(response, (committed.fetch_add(1, Ordering::SeqCst) + 1).to_string());
+            std::thread::sleep(VISIT_PAUSE);
         }
     });
 

@@ -6,7 +6,7 @@ use std::process::Command;
 
 use coracle_test_support::tool;
 
-use crate::harness::{Cluster, Process, coracle, failure, guide, local_cluster, output, retry, url_of};
+use crate::harness::{Cluster, Process, coracle, coracle_binary, expect_exit, failure, guide, output, retry};
 
 const HELLO: &[u8] = include_bytes!("../../../../../wasm-samples/prebuilt/hello.wasm");
 const CLI: &[u8] = include_bytes!("../../../../../wasm-samples/prebuilt/cli.wasm");
@@ -32,7 +32,7 @@ fn serves_file_and_redeploys_on_change() {
     );
 
     // As in a named cluster, the node is not at the address that `*.localhost` resolves to.
-    let _cluster = Process::start(&mut local_cluster(&data, &["--node-ip=auto"]));
+    let _cluster = Cluster::start().local().flag("--node-ip=auto").data_dir(&data).launch().unwrap();
     let write_settings = |host: &str| {
         std::fs::write(dir.path().join("coracle.toml"), format!("name = 'my-app'\nhosts = ['{host}']"))
             .unwrap();
@@ -66,21 +66,24 @@ fn serves_file_and_redeploys_on_change() {
     }
 }
 
-#[test]
-fn reports_module_that_cannot_serve() {
-    let dir = tempfile::tempdir().unwrap();
-    let data = dir.path().join("data");
-    let file = dir.path().join("app.wasm");
-    let _cluster = Process::start(&mut local_cluster(&data, &[]));
-    let path = file.to_str().unwrap();
+#[tokio::test]
+async fn reports_module_that_cannot_serve() {
+    let cluster = Cluster::shared();
+    cluster
+        .apply("{apiVersion: v1, kind: Service, metadata: {name: manual}, spec: {ports: [{port: 80}]}}")
+        .await
+        .unwrap();
+    let file = cluster.path("unfit.wasm");
+    let deploy =
+        |flags: &[&str]| cluster.command(coracle_binary(), &[&["deploy", "unfit.wasm"], flags].concat());
     std::fs::write(&file, HELLO).unwrap();
-    output(&data, &["deploy", path]);
+    expect_exit(0, &mut deploy(&[]));
     for (content, flags, expected) in [
         (&b"text"[..], &[][..], "is not a WebAssembly module"),
         (HELLO, &["--host", "Not A Host"], "invalid --host"),
         (b"\0asm\x01\0\0\0", &[], "invalid module: no entry point"),
         (HELLO, &["--kubeconfig", "/no/such"], "hint: to use the cluster on this machine"),
-        (HELLO, &["--name", "kubernetes"], "is not part of an application"),
+        (HELLO, &["--name", "manual"], "is not part of an application"),
         (HELLO, &["--name", "large", "--cpu", "1000", "--timeout", "1500ms"], "timed out: waiting for"),
         (CLI, &["--name", "cli"], "the container exited with exit code"),
         (HELLO, &["--type", "job", "--port", "81"], r#"invalid --port "81": expected no value"#),
@@ -88,30 +91,30 @@ fn reports_module_that_cannot_serve() {
         (HELLO, &["--unset", "hots"], r#"invalid --unset "hots""#),
     ] {
         std::fs::write(&file, content).unwrap();
-        let messages = failure(&data, &[&["deploy", path], flags].concat());
+        let messages = expect_exit(1, &mut deploy(flags)).1;
         assert!(messages.contains(expected) && !messages.contains("kube_client"), "{messages}");
     }
 }
 
 #[test]
 fn changes_settings_that_kubectl_has_written() {
-    let Some(cluster) = Cluster::local(&[], &[]) else { return };
+    let Some(cluster) = Cluster::shared_with_tools() else { return };
     let run =
-        |rest: &str| cluster.sh(&format!("coracle deploy coracle.local/samples/hello --name web {rest}"));
+        |rest: &str| cluster.sh(&format!("coracle deploy coracle.local/samples/hello --name edited {rest}"));
     run(
         "-e OLD=1 --memory 64Mi --issuer cluster --schedule '0 3 1 1 * /' --dry-run=client | kubectl apply -f -",
     );
-    cluster.sh("kubectl wait app/web --for condition=Ready --timeout 120s");
+    cluster.sh("kubectl wait app/edited --for condition=Ready --timeout 120s");
     run("--replace --port 81 --health-path / --requests-per-instance 5");
     let specs = cluster.sh("kubectl get deployment,ingress,cronjob -o 'jsonpath={.items[*].spec}'");
-    for removed in ["OLD", "64Mi", "8080", "tcpSocket", "web-tls", "jobTemplate"] {
+    for removed in ["OLD", "64Mi", "8080", "tcpSocket", "edited-tls", "jobTemplate"] {
         assert!(!specs.contains(removed), "{removed}: {specs}");
     }
-    let annotations = || cluster.sh("kubectl get deployment web -o 'jsonpath={.spec.template.metadata}'");
+    let annotations = || cluster.sh("kubectl get deployment edited -o 'jsonpath={.spec.template.metadata}'");
     assert!(annotations().contains(r#""http.coracle.dev/requests-per-instance":"5""#));
-    cluster.sh("kubectl patch app web --type merge -p 'spec: {env: {CUSTOM: kept}}'");
+    cluster.sh("kubectl patch app edited --type merge -p 'spec: {env: {CUSTOM: kept}}'");
     run("--unset health-path --unset requests-per-instance");
-    assert_eq!(cluster.sh("coracle app env list -a web"), "CUSTOM=kept");
+    assert_eq!(cluster.sh("coracle app env list -a edited"), "CUSTOM=kept");
     assert!(!annotations().contains("requests-per-instance"));
 }
 
@@ -122,7 +125,7 @@ fn deploys_with_curl_and_token() {
     std::fs::write(cluster.path("cli.wasm"), CLI).unwrap();
     let script = guide("guides/applications/rest-api.md")
         .join("\n")
-        .replace("https://127.0.0.1:6443", &url_of(cluster.data_dir()))
+        .replace("https://127.0.0.1:6443", &cluster.url())
         .replace("~/.local/share/coracle", cluster.data_dir().to_str().unwrap());
     let printed: String = cluster.sh(&script).split_whitespace().collect();
     for expected in [
@@ -145,14 +148,10 @@ fn deploys_with_curl_and_token() {
 #[test]
 fn hostile_uploads_are_rejected_by_a_limited_process() {
     let Some(curl) = tool("curl") else { return };
-    let dir = tempfile::tempdir().unwrap();
-    let data = dir.path().join("data");
-    let file = dir.path().join("app.wasm");
-    let tokens = dir.path().join("tokens.csv");
-    std::fs::write(&tokens, "secret,admin,1,system:masters\n").unwrap();
-    let flags = ["--max-module-size", "1Mi", "--token-auth-file", tokens.to_str().unwrap()];
-    let _cluster = Process::start(&mut local_cluster(&data, &flags));
-    let url = format!("{}/coracle/v1/namespaces/default/apps/app", url_of(&data));
+    let builder = Cluster::start().agents(0).file("tokens.csv", "secret,admin,1,system:masters\n");
+    let cluster = builder.flags(&["--max-module-size=1Mi", "--token-auth-file=tokens.csv"]).launch().unwrap();
+    let file = cluster.path("app.wasm");
+    let url = format!("{}/coracle/v1/namespaces/default/apps/app", cluster.url());
     let upload = |content: &[u8], flags: &[&str]| {
         std::fs::write(&file, content).unwrap();
         let mut command = Command::new(&curl);
@@ -183,7 +182,7 @@ fn hostile_uploads_are_rejected_by_a_limited_process() {
 
 #[test]
 fn serves_static_site() {
-    let Some(cluster) = Cluster::local(&[], &[]) else { return };
+    let Some(cluster) = Cluster::shared_with_tools() else { return };
     let blocks = include_str!("../../../../../docs/guides/applications/files.md").split("```sh\n").skip(1);
     let guide: String = blocks.map(|block| block.split_once("```").unwrap().0).collect();
     let files = "mkdir -p dist/docs; touch dist/.env dist/docs/index.html; seq 1000 > dist/a.css";

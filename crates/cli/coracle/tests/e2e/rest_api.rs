@@ -9,7 +9,7 @@ const MERGE: &str = "-H 'Content-Type: application/merge-patch+json'";
 
 #[test]
 fn follows_http_conventions() {
-    let Some(cluster) = Cluster::local(&["--agents", "0"], &[]) else { return };
+    let Some(cluster) = Cluster::shared_with_tools() else { return };
     let api = cluster.rest("admin --role admin");
     let created =
         api.expect(201, &format!("PUT apps/a?wait=true&{DEPLOY}&env=A=1&env=B=2&arg=x&memory=64Mi"), "");
@@ -58,7 +58,8 @@ fn follows_http_conventions() {
 /// curl 7.88 reported an HTTP/2 stream error if the response arrived while it was uploading.
 #[test]
 fn rejected_uploads_get_their_status() {
-    let Some(cluster) = Cluster::local(&["--agents", "0"], &[]) else { return };
+    let Some(cluster) = Cluster::shared_with_tools() else { return };
+    let namespace = cluster.namespace();
     std::fs::write(cluster.path("large.wasm"), vec![0; 4 << 20]).unwrap();
     std::fs::write(cluster.path("medium.json"), vec![b' '; 1 << 20]).unwrap();
     let viewer = cluster.rest("viewer --role view");
@@ -66,8 +67,12 @@ fn rejected_uploads_get_their_status() {
     stranger.token.push('x');
     for _ in 0..5 {
         stranger.expect(401, "PUT apps/a", "-T large.wasm");
-        stranger.expect(401, "POST /v2/default/a/blobs/uploads/", "--data-binary @large.wasm");
+        stranger.expect(401, &format!("POST /v2/{namespace}/a/blobs/uploads/"), "--data-binary @large.wasm");
         viewer.expect(403, "POST runs", "-F module=@large.wasm");
-        viewer.expect(403, "POST /api/v1/namespaces/default/secrets", "--data-binary @medium.json");
+        viewer.expect(
+            403,
+            &format!("POST /api/v1/namespaces/{namespace}/secrets"),
+            "--data-binary @medium.json",
+        );
     }
 }

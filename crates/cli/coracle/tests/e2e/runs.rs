@@ -119,7 +119,7 @@ async fn jobs_run_with_the_run_role() {
 
 #[tokio::test]
 async fn commands_and_release_commands() {
-    let Some(cluster) = Cluster::local(&[], &[]) else { return };
+    let Some(cluster) = Cluster::shared_with_tools() else { return };
     let deploy = |release_command: &str| {
         let worker = "sh -c 'echo start >> /data/log; sleep 600'";
         let flags = "--name app --type worker --volume 1Mi --health-timeout 1s --drain-timeout 1s";

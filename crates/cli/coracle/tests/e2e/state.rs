@@ -6,6 +6,7 @@ use std::path::Path;
 use std::process::Command;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
 use anyhow::ensure;
 use coracle_test_support::tool;
@@ -114,31 +115,33 @@ fn configuration_selects_redis_and_volumes() {
 
 #[test]
 fn only_stores_that_the_application_uses_can_be_edited() {
-    let Some(machine) = Cluster::local(&[], &[]) else { return };
-    fs::write(machine.path("web.wasm"), GUEST_P2).unwrap();
+    let Some(machine) = Cluster::shared_with_tools() else { return };
+    fs::write(machine.path("editable.wasm"), GUEST_P2).unwrap();
     machine
         .write("runtime-config.toml", "key_value_store.default = { type = 'volume', path = '/tmp/values' }");
-    let url = machine.deploy("coracle deploy web.wasm --file runtime-config.toml");
+    let url = machine.deploy("coracle deploy editable.wasm --file runtime-config.toml");
     let error_of = |command: &str| format!("{:#}", machine.try_sh(command).unwrap_err());
 
-    let error = error_of("coracle app kv set -a web key value");
+    let error = error_of("coracle app kv set -a editable key value");
     assert!(error.contains("assigns it to Redis or a volume"), "{error}");
-    machine.sh("coracle app kv set -a web --store other key value");
+    machine.sh("coracle app kv set -a editable --store other key value");
     assert_eq!(machine.get(&format!("{url}/?get,other,key")), "value");
 
     machine.write(
         "spin.toml",
         "spin_manifest_version = 2
-         application.name = 'spin'
+         application.name = 'listing'
          trigger.http = [{route = '/...', component = 'c'}]
-         component.c = {source = 'web.wasm', key_value_stores = ['listed']}",
+         component.c = {source = 'editable.wasm', key_value_stores = ['listed']}",
     );
     machine.deploy("coracle deploy spin.toml");
-    machine.sh("coracle app kv set -a spin --store listed key value");
-    let error = error_of("coracle app kv set -a spin key value");
+    machine.sh("coracle app kv set -a listing --store listed key value");
+    let error = error_of("coracle app kv set -a listing key value");
     assert!(error.contains("key_value_stores"), "{error}");
 }
 
+/// The pause between the requests of a client, which leaves CPU time to the servers.
+const REQUEST_PAUSE: Duration = Duration::from_millis(50);
 const COUNTER: &str = "
 apiVersion: apps/v1
 kind: Deployment
@@ -200,6 +203,7 @@ async fn acknowledged_increments_survive_the_loss_of_the_leader() {
                 while !is_done.load(Ordering::Relaxed) {
                     let result = call(client, action);
                     results.lock().unwrap().push(result);
+                    std::thread::sleep(REQUEST_PAUSE);
                 }
             });
         }

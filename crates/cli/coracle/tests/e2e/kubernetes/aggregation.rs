@@ -38,7 +38,7 @@ fn respond(request: &Parts, _: &Value) -> Value {
         "user": reported("x-remote-user"), "groups": reported("x-remote-group")})
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn extension_server_is_discovered_and_receives_user_identity() -> Result<()> {
     let cluster = Cluster::start().agents(0).await?;
     let maps: Api<ConfigMap> = Api::namespaced(cluster.client(), "kube-system");
@@ -90,13 +90,13 @@ async fn extension_server_is_discovered_and_receives_user_identity() -> Result<(
         Ok(())
     })
     .await?;
-    cluster.stop().await;
     Ok(())
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn every_group_version_has_an_api_service() -> Result<()> {
-    let cluster = Cluster::start().agents(0).await?;
+    let cluster = Cluster::shared();
+    let group = cluster.unique_host("test");
     let kind = GroupVersionKind::gvk("apiregistration.k8s.io", "v1", "APIService");
     let services: Api<DynamicObject> =
         Api::all_with(cluster.client(), &ApiResource::from_gvk_with_plural(&kind, "apiservices"));
@@ -108,27 +108,27 @@ async fn every_group_version_has_an_api_service() -> Result<()> {
 
     let definition = "apiVersion: apiextensions.k8s.io/v1
 kind: CustomResourceDefinition
-metadata: {name: boats.gold.test}
+metadata: {name: skiffs.GROUP}
 spec:
-  group: gold.test
+  group: GROUP
   scope: Namespaced
-  names: {plural: boats, singular: boat, kind: Boat}
+  names: {plural: skiffs, singular: skiff, kind: Skiff}
   versions: [{name: v1, served: true, storage: true, schema: {openAPIV3Schema: {type: object}}}]
 ";
-    cluster.apply(definition).await?;
-    found("v1.gold.test").await?;
-    let path = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions/boats.gold.test";
+    cluster.apply(&definition.replace("GROUP", &group)).await?;
+    let name = format!("v1.{group}");
+    found(&name).await?;
+    let path = format!("/apis/apiextensions.k8s.io/v1/customresourcedefinitions/skiffs.{group}");
     cluster.client().request_text(Request::delete(path).body(Vec::new())?).await?;
     eventually("the APIService to be deleted", || async {
-        ensure!(services.get_opt("v1.gold.test").await?.is_none());
+        ensure!(services.get_opt(&name).await?.is_none());
         Ok(())
     })
     .await?;
-    cluster.stop().await;
     Ok(())
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn unavailable_extension_server_blocks_namespace_deletion() -> Result<()> {
     let cluster = Cluster::start().agents(0).await?;
     cluster
@@ -207,6 +207,5 @@ metadata:
         Ok(())
     })
     .await?;
-    cluster.stop().await;
     Ok(())
 }

@@ -85,10 +85,10 @@ async fn create_widget(client: &kube::Client, name: &str, query: &str) -> Result
     status(client, Request::post(format!("{WIDGETS}{query}")), widget.to_string()).await
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn builtin_requests_and_the_store_have_upstream_metrics() -> Result<()> {
     let cluster = Cluster::start().agents(0).await?;
-    let client = coracle_client::remote(&cluster.kubeconfig(), "test").await?;
+    let client = cluster.client();
     let get = async |path: &str| status(&client, Request::get(path), String::new()).await;
     cluster.apply("{apiVersion: v1, kind: ConfigMap, metadata: {name: a}}").await?;
     for path in ["/api/v1/endpoints", "/api/v1/namespaces/default/configmaps", "/readyz"] {
@@ -139,11 +139,10 @@ async fn builtin_requests_and_the_store_have_upstream_metrics() -> Result<()> {
     ensure!(checks.sum("kubernetes_healthcheck name=etcd type=readyz")? == 1.0);
     ensure!(checks.sum("kubernetes_healthchecks_total name=etcd type=readyz status=success")? > 0.0);
     ensure!(get("/metrics?component=invented").await? == 400);
-    cluster.stop().await;
     Ok(())
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn series_of_custom_resources_and_admission_end_with_their_objects() -> Result<()> {
     let cluster = Cluster::start().agents(0).await?;
     let client = cluster.client();
@@ -192,6 +191,5 @@ async fn series_of_custom_resources_and_admission_end_with_their_objects() -> Re
         Ok(())
     })
     .await?;
-    cluster.stop().await;
     Ok(())
 }

@@ -29,7 +29,7 @@ roleRef: {kind: Role, name: web}
 subjects: [{kind: User, name: ann}]
 ";
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn sums_gateways_and_reveals_only_the_applications_own_requests() -> Result<()> {
     let cluster = Cluster::start().agents(2).free_gateway_ports().await?;
     cluster.apply(VIEWER).await?;
@@ -72,7 +72,6 @@ async fn sums_gateways_and_reveals_only_the_applications_own_requests() -> Resul
     let traffic = read_as_ann(&cluster, "web").await?;
     ensure!(traffic["total"]["requests"] == 0 && traffic["failures"] == json!([]), "{traffic}");
     ensure!(traffic["incompleteGateways"] == 1 && traffic["gaps"][0]["node"] == "absent", "{traffic}");
-    cluster.stop().await;
     Ok(())
 }
 

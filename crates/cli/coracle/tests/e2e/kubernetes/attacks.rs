@@ -42,7 +42,6 @@ struct Target {
     cluster: Cluster,
     pki: Pki,
     address: String,
-    _dir: tempfile::TempDir,
 }
 
 impl Target {
@@ -66,13 +65,11 @@ impl Target {
     }
 
     async fn start_with(builder: Builder) -> Result<Self> {
-        let dir = tempfile::tempdir()?;
-        let cluster = builder.data_dir(dir.path()).await?;
-        let pki = Pki::load_or_create(Some(&dir.path().join("pki")))?;
-        let text = std::fs::read_to_string(cluster.kubeconfig())?;
-        let url = text.lines().find_map(|line| line.trim().strip_prefix("server: https://"));
-        let address = url.context("the kubeconfig names no server")?.to_owned();
-        Ok(Self { cluster, pki, address, _dir: dir })
+        // An ephemeral cluster does not write its keys to disk.
+        let cluster = builder.persistent().await?;
+        let pki = Pki::load_or_create(Some(&cluster.data_dir().join("pki")))?;
+        let address = cluster.url().replace("https://", "");
+        Ok(Self { cluster, pki, address })
     }
 
     async fn connect(&self, credential: Option<&Credential>, http2: bool) -> Result<TlsStream<TcpStream>> {
@@ -167,7 +164,7 @@ impl Target {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn crafted_paths_and_headers_grant_no_access() -> Result<()> {
     let target = Target::start(0).await?;
     for path in [
@@ -217,11 +214,10 @@ async fn crafted_paths_and_headers_grant_no_access() -> Result<()> {
     let responses = String::from_utf8_lossy(&responses);
     ensure!(!responses.contains(" 200 ") && responses.starts_with("HTTP/1.1 4"), "{responses}");
     target.ensure_healthy().await?;
-    target.cluster.stop().await;
     Ok(())
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn monitoring_token_reads_only_metrics() -> Result<()> {
     let target = Target::start(1).await?;
     target
@@ -285,7 +281,6 @@ async fn monitoring_token_reads_only_metrics() -> Result<()> {
     for path in scrapes.iter().map(String::as_str).chain(["/metrics/targets/pods"]) {
         ensure!(target.get_as(&unprivileged, path).await? == 403, "{path}");
     }
-    target.cluster.stop().await;
     Ok(())
 }
 
@@ -327,11 +322,10 @@ async fn floods_and_slow_clients_do_not_affect_others() -> Result<()> {
         }
     }
     target.ensure_healthy().await?;
-    target.cluster.stop().await;
     Ok(())
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn rejects_foreign_tokens_and_certificates() -> Result<()> {
     let target = Target::start(0).await?;
     let path = "/apis/authentication.k8s.io/v1";
@@ -389,11 +383,10 @@ async fn rejects_foreign_tokens_and_certificates() -> Result<()> {
         let response = target.get(Some(&credential), SECRETS, &[]).await;
         ensure!(response.is_err(), "{what}: {response:?}");
     }
-    target.cluster.stop().await;
     Ok(())
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn pods_and_nodes_access_only_their_resources() -> Result<()> {
     let target = Target::start(1).await?;
     let manifest = "\
@@ -458,7 +451,6 @@ spec:
         Ok(())
     })
     .await?;
-    target.cluster.stop().await;
     Ok(())
 }
 
@@ -484,7 +476,7 @@ async fn read_status(mut stream: TlsStream<TcpStream>) -> Result<u16> {
     Ok(std::str::from_utf8(&start[9..])?.parse()?)
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn request_bodies_are_limited_per_client() -> Result<()> {
     let target = Target::start(0).await?;
     let padded = |body: Value| format!("{body}{}", " ".repeat(100_000));
@@ -500,11 +492,10 @@ async fn request_bodies_are_limited_per_client() -> Result<()> {
     let review = json!({"apiVersion": "authentication.k8s.io/v1", "kind": "SelfSubjectReview"});
     ensure!(target.post(Some(&other?), path, &padded(review)).await? == 201);
     drop(stalled);
-    target.cluster.stop().await;
     Ok(())
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn connection_floods_do_not_lock_out_users_at_the_same_address() -> Result<()> {
     let builder = Cluster::start().agents(0).flag("--max-connections-per-client=4");
     let target = Target::start_with(builder).await?;
@@ -527,11 +518,10 @@ async fn connection_floods_do_not_lock_out_users_at_the_same_address() -> Result
         let user = target.pki.issue(&CertRequest::client("user", group))?;
         ensure!(target.get(Some(&user), "/apis", &[]).await?.0 == 200, "{group:?}");
     }
-    target.cluster.stop().await;
     Ok(())
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn nodes_get_tokens_only_for_audiences_of_their_pods() -> Result<()> {
     let target = Target::start(0).await?;
     let volumes = "[{name: v, projected: {sources: [{serviceAccountToken: {path: t, audience: vault}}]}}]";
@@ -560,11 +550,10 @@ async fn nodes_get_tokens_only_for_audiences_of_their_pods() -> Result<()> {
     for audiences in [&["elsewhere"][..], &["vault", "elsewhere"], &[]] {
         ensure!(request(audiences).await? == 403, "{audiences:?}");
     }
-    target.cluster.stop().await;
     Ok(())
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn stalled_registry_requests_are_limited_per_client() -> Result<()> {
     let target = Target::start_permissive(0).await?;
     let [greedy, other] = ["greedy", "other"].map(|name| target.pki.issue(&CertRequest::client(name, None)));
@@ -576,11 +565,10 @@ async fn stalled_registry_requests_are_limited_per_client() -> Result<()> {
     ensure!(futures::StreamExt::next(&mut stalled).await.transpose()? == Some(429));
     ensure!(target.post(Some(&other?), "/v2/b/x/blobs/uploads/", "").await? == 202);
     drop(stalled);
-    target.cluster.stop().await;
     Ok(())
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn long_running_requests_buffer_no_body() -> Result<()> {
     let target = Target::start_permissive(0).await?;
     let user = target.pki.issue(&CertRequest::client("user", None))?;
@@ -593,11 +581,10 @@ async fn long_running_requests_buffer_no_body() -> Result<()> {
         let status = tokio::time::timeout(Duration::from_secs(60), status).await??;
         ensure!(status == expected, "{path}: {status}");
     }
-    target.cluster.stop().await;
     Ok(())
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn unread_responses_are_limited_per_client() -> Result<()> {
     let target = Target::start_permissive(0).await?;
     let greedy = target.pki.issue(&CertRequest::client("greedy", None))?;
@@ -608,11 +595,10 @@ async fn unread_responses_are_limited_per_client() -> Result<()> {
     let (status, list) = target.get(Some(&other), CONFIG_MAPS, &[]).await?;
     ensure!(status == 200 && list["items"][0]["data"] == large_config_map("a")["data"]);
     drop(unread);
-    target.cluster.stop().await;
     Ok(())
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn unread_watches_and_writes_count_toward_the_limit() -> Result<()> {
     let target = Target::start_permissive(0).await?;
     let greedy = target.pki.issue(&CertRequest::client("greedy", None))?;
@@ -635,11 +621,10 @@ async fn unread_watches_and_writes_count_toward_the_limit() -> Result<()> {
     ensure!(target.post(Some(&greedy), &dry_run, &larger).await? == 504);
     drop(unread);
     until_status(200).await?;
-    target.cluster.stop().await;
     Ok(())
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn open_streams_are_limited_per_client() -> Result<()> {
     let target = Target::start_permissive(1).await?;
     let greedy = target.pki.issue(&CertRequest::client("greedy", None))?;
@@ -666,7 +651,6 @@ async fn open_streams_are_limited_per_client() -> Result<()> {
     ensure!(count_status(&target.get_without_reading(Some(&greedy), &watch, 1).await?, 429) == 1);
     ensure!(count_status(&target.get_without_reading(Some(&other), log, 1).await?, 200) == 1);
     drop(logs);
-    target.cluster.stop().await;
     Ok(())
 }
 
@@ -679,7 +663,7 @@ fn count_status(responses: &[Response<Incoming>], status: u16) -> usize {
     responses.iter().filter(|response| response.status() == status).count()
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn stalled_bodies_hold_no_seats() -> Result<()> {
     let target = Target::start(0).await?;
     let head = "POST /coracle/v1/node-certificates HTTP/1.1\r\nhost: x\r\ncontent-length: 2\r\n\
@@ -700,14 +684,12 @@ async fn stalled_bodies_hold_no_seats() -> Result<()> {
     slow.write_all(b"{}").await?;
     ensure!(read_status(slow).await? == target.post(None, "/coracle/v1/node-certificates", "{}").await?);
     drop(stalled);
-    target.cluster.stop().await;
     Ok(())
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn unread_challenges_do_not_block_registry_logins() -> Result<()> {
     let target = Target::start(0).await?;
     ensure!(count_status(&target.get_without_reading(None, "/v2/", 70).await?, 401) == 70);
-    target.cluster.stop().await;
     Ok(())
 }

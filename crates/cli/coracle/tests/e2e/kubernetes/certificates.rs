@@ -40,16 +40,17 @@ fn text(secret: &Secret, key: &str) -> Result<String> {
     )?)
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn cluster_ca_signs_only_for_development() -> Result<()> {
-    let cluster = Cluster::start().await?;
+    let cluster = Cluster::shared();
+    let host = cluster.unique_host("localhost");
     let asks = || json!({"gateway.coracle.dev/issuer": "cluster"});
     let manifests = [
-        web("default"),
+        web(cluster.namespace()),
         "{apiVersion: v1, kind: Secret, metadata: {name: own}, stringData: {tls.crt: mine}}".to_owned(),
-        ingress("own", "own.test", asks()),
+        ingress("own", &cluster.unique_host("own.test"), asks()),
         ingress("forged", "kubernetes.default.svc", asks()),
-        ingress("app", "app.localhost", asks()),
+        ingress("app", &host, asks()),
     ];
     cluster.apply(&manifests.join("\n---\n")).await?;
     let secrets = Api::<Secret>::default_namespaced(cluster.client());
@@ -58,7 +59,7 @@ async fn cluster_ca_signs_only_for_development() -> Result<()> {
     ensure!(first.type_.as_deref() == Some("kubernetes.io/tls"));
     wait_for_response(
         &cluster,
-        "app.localhost/",
+        &format!("{host}/"),
         Some(&tls::client(None, &text(&first, "ca.crt")?)?),
         "Hello from",
     )
@@ -70,13 +71,12 @@ async fn cluster_ca_signs_only_for_development() -> Result<()> {
     ensure!(secrets.get_opt("forged").await?.is_none());
     cluster.event("own", "SecretNotOwned").await?;
     ensure!(text(&secrets.get("own").await?, "tls.crt")? == "mine");
-    cluster.stop().await;
     Ok(())
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn broken_tls_entries_have_separate_events_and_block_no_others() -> Result<()> {
-    let with_hosts = |namespace: &str, hosts: &[&str]| {
+    let with_hosts = |namespace: &str, hosts: &[String]| {
         let annotations = json!({"gateway.coracle.dev/issuer": "cluster"});
         let mut object: Value = serde_json::from_str(&ingress("app", "", annotations)).expect("valid JSON");
         let http = object["spec"]["rules"][0]["http"].take();
@@ -86,15 +86,19 @@ async fn broken_tls_entries_have_separate_events_and_block_no_others() -> Result
             hosts.iter().map(|host| json!({"hosts": [host], "secretName": host})).collect();
         object.to_string()
     };
-    let cluster = Cluster::start().await?;
-    cluster.apply(&with_hosts("kube-public", &["b.test", "c.test"])).await?;
-    cluster.apply(&web("default")).await?;
-    cluster.apply(&with_hosts("default", &["a.example.com", "b.test", "c.test", "d.localhost"])).await?;
+    let cluster = Cluster::shared();
+    let namespace = cluster.namespace();
+    let first = cluster.add_namespace("first").await?;
+    let hosts = ["a.example.com", "b.test", "c.test", "d.localhost"].map(|name| cluster.unique_host(name));
+    let [_, _, _, local] = &hosts;
+    cluster.apply(&with_hosts(&first, &hosts[1..3])).await?;
+    cluster.apply(&web(namespace)).await?;
+    cluster.apply(&with_hosts(namespace, &hosts)).await?;
 
     let secrets = Api::<Secret>::default_namespaced(cluster.client());
-    let issued = eventually("a certificate", || async { Ok(secrets.get("d.localhost").await?) }).await?;
+    let issued = eventually("a certificate", || async { Ok(secrets.get(local).await?) }).await?;
     let client = tls::client(None, &text(&issued, "ca.crt")?)?;
-    wait_for_response(&cluster, "d.localhost/", Some(&client), "Hello from").await?;
+    wait_for_response(&cluster, &format!("{local}/"), Some(&client), "Hello from").await?;
 
     let events = Api::<Event>::default_namespaced(cluster.client());
     eventually("an event for each entry", || async {
@@ -102,6 +106,7 @@ async fn broken_tls_entries_have_separate_events_and_block_no_others() -> Result
         let mut found = Vec::new();
         for event in events.list(&selected).await? {
             let field_path = event.involved_object.field_path.unwrap_or_default();
+            let field_path = field_path.replace(&format!("{namespace}."), "");
             found.push(format!("{field_path} {}", event.reason.unwrap_or_default()));
         }
         found.sort();
@@ -119,7 +124,6 @@ async fn broken_tls_entries_have_separate_events_and_block_no_others() -> Result
         Ok(())
     })
     .await?;
-    cluster.stop().await;
     Ok(())
 }
 
@@ -232,7 +236,7 @@ async fn dns_webhook(name_server: SocketAddr) -> Result<String> {
     Ok(url)
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn acme_uses_http01_and_dns01_for_wildcards() -> Result<()> {
     let Some(fixture) = Fixture::start(true).await? else { return Ok(()) };
     let cluster = &fixture.cluster;
@@ -262,11 +266,10 @@ async fn acme_uses_http01_and_dns01_for_wildcards() -> Result<()> {
         distributed.items.len() == 2,
         "gateways should get both certificates, but no challenge or account: {distributed:?}"
     );
-    fixture.cluster.stop().await;
     Ok(())
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn acme_backs_off_after_a_failure_and_then_tries_tls_alpn() -> Result<()> {
     let Some(fixture) = Fixture::start(false).await? else { return Ok(()) };
     let cluster = &fixture.cluster;
@@ -289,6 +292,5 @@ async fn acme_backs_off_after_a_failure_and_then_tries_tls_alpn() -> Result<()> 
     accounts.replace(&name, &PostParams::default(), &account).await?;
     cluster.apply(&touched("3")).await?;
     wait_for_response(cluster, "shop.example.com/", Some(&fixture.client_tls), "Hello from").await?;
-    fixture.cluster.stop().await;
     Ok(())
 }

@@ -72,7 +72,7 @@ fn samples(text: &str) -> impl Iterator<Item = (&str, &str)> {
     text.lines().filter(|line| !line.starts_with('#')).filter_map(|line| line.rsplit_once(' '))
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn each_component_reports_its_work() -> Result<()> {
     let cluster = Cluster::start().emulated_version(35).await?;
     cluster.apply(WORKLOADS).await?;
@@ -108,6 +108,5 @@ async fn each_component_reports_its_work() -> Result<()> {
             ensure!(seen.insert(series), "{path} has {series} twice");
         }
     }
-    cluster.stop().await;
     Ok(())
 }

@@ -51,19 +51,19 @@ impl Browser {
 
     /// Signed in as the administrator of the kubeconfig, who has a certificate.
     async fn admin(cluster: &Cluster, server: usize) -> Result<Self> {
-        let client = coracle_client::remote(&cluster.kubeconfig(), "test").await?;
-        let code: Value = client.request(Request::post("/ui/api/codes").body(Vec::new())?).await?;
+        let code: Value = cluster.client().request(Request::post("/ui/api/codes").body(Vec::new())?).await?;
         Self::at(cluster, server, "").redeem(&code).await
     }
 
-    async fn ann(cluster: &Cluster) -> Result<Self> {
-        cluster.apply(TEAM).await?;
-        let request = Request::post("/api/v1/namespaces/team/serviceaccounts/ann/token");
+    /// Signed in as the ServiceAccount of [`TEAM`], with `team` as the name of its namespace.
+    async fn ann(cluster: &Cluster, team: &str) -> Result<Self> {
+        cluster.apply(&TEAM.replace("team", team)).await?;
+        let request = Request::post(format!("/api/v1/namespaces/{team}/serviceaccounts/ann/token"));
         let request = request.header("content-type", "application/json").body(b"{\"spec\": {}}".to_vec())?;
         let response: Value = cluster.client().request(request).await?;
         let ann = Self::at(cluster, 0, response["status"]["token"].as_str().context("no token")?);
         eventually("the role to take effect", || {
-            ann.ok(Request::get("/api/v1/namespaces/team/pods"), json!(null))
+            ann.ok(Request::get(format!("/api/v1/namespaces/{team}/pods")), json!(null))
         })
         .await?;
         Ok(ann)
@@ -155,11 +155,11 @@ async fn deploy(cluster: &Cluster, namespace: &str, image: &str) -> Result<()> {
     cluster.ready_pod(namespace, "web").await.map(drop)
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn server_status_needs_permission_but_no_quorum() -> Result<()> {
     let mut cluster = Cluster::start().separate().servers(2).agents(0).await?;
     let admin = Browser::admin(&cluster, 0).await?;
-    let ann = Browser::ann(&cluster).await?;
+    let ann = Browser::ann(&cluster, "team").await?;
     let get = async |path: &str| admin.ok(Request::get(path), json!(null)).await;
     for path in ["/coracle/v1/server", "/coracle/v1/servers"] {
         ensure!(ann.status(Request::get(path), json!({})).await? == 403, "{path}");
@@ -199,11 +199,10 @@ async fn server_status_needs_permission_but_no_quorum() -> Result<()> {
         admin.wait_for_503("POST", "/apis/authentication.k8s.io/v1/tokenreviews", review),
     )?;
     ensure!(Browser::at(&cluster, 0, "invalid").status(Request::post(WHOAMI), json!({})).await? == 401);
-    cluster.stop().await;
     Ok(())
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn login_code_is_single_use_across_servers_and_cannot_escalate() -> Result<()> {
     let cluster = Cluster::start().servers(2).agents(0).await?;
     let anonymous = Browser::at(&cluster, 1, "");
@@ -220,7 +219,7 @@ async fn login_code_is_single_use_across_servers_and_cannot_escalate() -> Result
     ensure!(admin.status(codes().header("sec-fetch-site", "cross-site"), json!({})).await? == 403);
 
     // A code yields the same token, so a session can neither extend itself nor outlive a ServiceAccount.
-    for creator in [&at_first, &Browser::ann(&cluster).await?] {
+    for creator in [&at_first, &Browser::ann(&cluster, "team").await?] {
         let code = creator.ok(codes(), json!({})).await?;
         ensure!(anonymous.redeem(&code).await?.token == creator.token);
         ensure!(anonymous.status(Request::post("/ui/api/session"), code).await? == 401);
@@ -239,15 +238,14 @@ async fn login_code_is_single_use_across_servers_and_cannot_escalate() -> Result
     ensure!(admin.status(Request::delete("/ui/api/session"), json!({})).await? == 204);
     ensure!(at_first.status(Request::post(WHOAMI), json!({})).await? == 401);
     ensure!(socket(&admin.token).await?.status() == 401);
-    cluster.stop().await;
     Ok(())
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn namespace_user_deploys_file_without_access_to_other_namespaces() -> Result<()> {
     let cluster = Cluster::start().await?;
     let admin = Browser::admin(&cluster, 0).await?;
-    let ann = Browser::ann(&cluster).await?;
+    let ann = Browser::ann(&cluster, "team").await?;
     let put = |namespace: &str| Request::put(format!("/coracle/v1/namespaces/{namespace}/apps/pushed"));
     let inspect =
         |namespace: &str| Request::post(format!("/coracle/v1/namespaces/{namespace}/modules/a/inspect"));
@@ -282,42 +280,44 @@ async fn namespace_user_deploys_file_without_access_to_other_namespaces() -> Res
             "{query}"
         );
     }
-    cluster.stop().await;
     Ok(())
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn gateway_requests_appear_in_route_history() -> Result<()> {
-    let cluster = Cluster::start().free_gateway_ports().await?;
-    deploy(&cluster, "default", "coracle.local/samples/hello").await?;
+    let cluster = Cluster::shared();
+    let namespace = cluster.namespace();
+    deploy(&cluster, namespace, "coracle.local/samples/hello").await?;
     let admin = Browser::admin(&cluster, 0).await?;
     admin.history("kinds=node", |line| line["time"].is_i64()).await?;
     eventually("the route to respond", || async {
-        let ingress = Request::get("/apis/networking.k8s.io/v1/namespaces/default/ingresses/web");
+        let ingress =
+            Request::get(format!("/apis/networking.k8s.io/v1/namespaces/{namespace}/ingresses/web"));
         let port = &admin.ok(ingress, json!(null)).await?["status"]["loadBalancer"]["ingress"][0]["ports"][0]
             ["port"];
         let visitor = Browser { address: format!("{}:{port}", cluster.node_ip(0)), token: String::new() };
-        text_of(visitor.send(Request::get("/").header("host", "default.example"), "").await?).await
+        text_of(visitor.send(Request::get("/").header("host", format!("{namespace}.example")), "").await?)
+            .await
     })
     .await?;
     let is_timed =
         |line: &Value| line["points"][0][1].as_f64() > Some(0.0) && line["points"][0][5].is_number();
-    let lines = admin.history("kinds=route&name=web", is_timed).await?;
-    let route = json!({"id": 0, "kind": "route", "namespace": "default", "name": "web", "routeKind": "Ingress", "service": "web"});
+    let lines = admin.history(&format!("namespace={namespace}&kinds=route&name=web"), is_timed).await?;
+    let route = json!({"id": 0, "kind": "route", "namespace": namespace, "name": "web", "routeKind": "Ingress", "service": "web"});
     ensure!(lines.iter().any(|line| line["series"][0] == route), "{lines:?}");
-    cluster.stop().await;
     Ok(())
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn pod_content_never_shares_console_origin() -> Result<()> {
-    let cluster = Cluster::start().await?;
+    let cluster = Cluster::shared();
+    let namespace = cluster.namespace();
     let admin = Browser::admin(&cluster, 0).await?;
-    let ann = Browser::ann(&cluster).await?;
-    deploy(&cluster, "default", "coracle.local/samples/hello").await?;
+    let ann = Browser::ann(&cluster, &cluster.add_namespace("team").await?).await?;
+    deploy(&cluster, namespace, "coracle.local/samples/hello").await?;
     let anonymous = Browser::at(&cluster, 0, "");
     let origin = format!("http://{}", admin.address);
-    let page = json!({"namespace": "default", "resource": "pods", "name": "web", "port": "8080"});
+    let page = json!({"namespace": namespace, "resource": "pods", "name": "web", "port": "8080"});
     ensure!(ann.status(Request::post("/ui/api/pages"), page.clone()).await? == 403);
     let open = async |origin: &str| -> Result<http::Uri> {
         let opened = admin.ok(Request::post("/ui/api/pages").header("origin", origin), page.clone()).await?;
@@ -337,7 +337,8 @@ async fn pod_content_never_shares_console_origin() -> Result<()> {
     ensure!(anonymous.status(at_host("/%2e%2e/exec"), json!({})).await? == 400);
 
     let sandboxed = open("https://elsewhere.example").await?;
-    let proxies = ["/api/v1/namespaces/default/pods/web:8080/proxy/", "/api/v1/nodes/node-1/proxy/healthz"];
+    let pod_proxy = format!("/api/v1/namespaces/{namespace}/pods/web:8080/proxy/");
+    let proxies = [pod_proxy.as_str(), "/api/v1/nodes/node-1/proxy/healthz"];
     for (browser, path) in [(&anonymous, sandboxed.path()), (&admin, proxies[0]), (&admin, proxies[1])] {
         let response = browser.send(Request::get(path), "").await?;
         let policy = response.headers()["content-security-policy"].to_str()?;
@@ -351,7 +352,6 @@ async fn pod_content_never_shares_console_origin() -> Result<()> {
 
     admin.status(Request::delete("/ui/api/session"), json!({})).await?;
     ensure!(anonymous.status(at_host("/"), json!({})).await? == 410, "a page should expire with its session");
-    cluster.stop().await;
     Ok(())
 }
 
@@ -379,7 +379,7 @@ fn fake_upstreams(parts: &Parts, body: &Value) -> Value {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn server_queries_issuer_and_prometheus_for_console() -> Result<()> {
     let dir = tempfile::tempdir()?;
     let pki = Pki::load_or_create(None)?;
@@ -425,12 +425,11 @@ async fn server_queries_issuer_and_prometheus_for_console() -> Result<()> {
     ensure!(anonymous.status(token(), second(&back, "bad")).await? == 401);
     ensure!(anonymous.status(token(), second("https://evil.example/ui/oidc/callback", "good")).await? == 400);
 
-    let ann = Browser::ann(&cluster).await?;
+    let ann = Browser::ann(&cluster, "team").await?;
     let lines = ann.history("namespace=team&kinds=pod&range=86400", |line| line["synced"] == true).await?;
     ensure!(
         lines[1]["points"] == json!([[0, 0.5, 2048]]) && lines[1]["series"][0]["namespace"] == "team",
         "{lines:?}"
     );
-    cluster.stop().await;
     Ok(())
 }

@@ -21,7 +21,7 @@ const CONVERSATIONS: &str = concat!(env!("CORACLE_ROOT"), "tests/conversations")
 /// Number of conversations replayed concurrently.
 const CONCURRENCY: usize = 4;
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn responses_match_recorded_conversations() -> Result<()> {
     let files = files(Path::new(CONVERSATIONS))?;
     ensure!(!files.is_empty(), "there are no conversations in {CONVERSATIONS}");
@@ -37,7 +37,6 @@ async fn responses_match_recorded_conversations() -> Result<()> {
         .map(|(file, differences)| format!("{}\n  {}", file.display(), differences.join("\n  ")))
         .collect();
     ensure!(reports.is_empty(), "{}", reports.join("\n"));
-    cluster.stop().await;
     Ok(())
 }
 

@@ -25,7 +25,7 @@ async fn status(cluster: &Cluster, method: Method, uri: &str) -> Result<u16> {
     Ok(cluster.client().send(request).await?.status().as_u16())
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn server_starts_with_corrupt_objects_and_can_be_repaired() -> Result<()> {
     let mut cluster = Cluster::start().agents(0).etcd_api().await?;
     let store = cluster.store().await?;

@@ -43,7 +43,7 @@ spec:
       containers: [{name: hello, image: 'coracle.local/samples/hello:latest'}]
 ";
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn data_directory_survives_emulating_an_older_version() -> Result<()> {
     let dir = tempfile::tempdir()?;
     let data = dir.path().join("data");
@@ -92,24 +92,23 @@ async fn data_directory_survives_emulating_an_older_version() -> Result<()> {
 
     let cluster = Cluster::start().agents(0).data_dir(&data).await?;
     ensure!(Api::<DeviceClass>::all(cluster.client()).get("gpu").await? == class);
-    cluster.stop().await;
     Ok(())
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn current_version_serves_taint_rules_and_drops_alpha_fields() -> Result<()> {
-    let cluster = Cluster::start().agents(0).await?;
-    let rule = json!({"metadata": {"name": "a"}, "spec": {"taint": {"key": "a", "effect": "NoSchedule"}}});
+    let cluster = Cluster::shared();
+    let name = cluster.unique_name("a");
+    let rule = json!({"metadata": {"name": name}, "spec": {"taint": {"key": "a", "effect": "NoSchedule"}}});
     let rules = Api::<DeviceTaintRule>::all(cluster.client());
     let rule = rules.create(&Default::default(), &serde_json::from_value(rule)?).await?;
     ensure!(rule.spec.taint.time_added.is_some() && rule.metadata.generation == Some(1), "{rule:?}");
 
     let nodes = Api::<CSINode>::all(cluster.client());
-    let node = json!({"metadata": {"name": "a"}, "spec": {"drivers": []}});
+    let node = json!({"metadata": {"name": name}, "spec": {"drivers": []}});
     nodes.create(&Default::default(), &serde_json::from_value(node)?).await?;
     let health = Patch::Merge(json!({"status": {"storageHealth": [{"name": "a"}]}}));
-    let node = nodes.patch_status("a", &PatchParams::default().validation_strict(), &health).await?;
+    let node = nodes.patch_status(&name, &PatchParams::default().validation_strict(), &health).await?;
     ensure!(node.status.is_none_or(|status| status.storage_health.is_none()));
-    cluster.stop().await;
     Ok(())
 }

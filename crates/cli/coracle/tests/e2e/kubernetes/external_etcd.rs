@@ -56,12 +56,7 @@ async fn count_run(cluster: &Cluster, count: u32) -> Result<()> {
     .await
 }
 
-/// Starting and stopping etcd blocks, which must not stall the in-process cluster.
-fn blocking(work: impl FnOnce()) {
-    tokio::task::block_in_place(work);
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn a_cluster_on_an_external_etcd_survives_restarts() -> Result<()> {
     let Some(mut etcd) = Etcd::start() else { return Ok(()) };
     let dir = tempfile::tempdir()?;
@@ -81,10 +76,8 @@ async fn a_cluster_on_an_external_etcd_survives_restarts() -> Result<()> {
     let version = before.metadata.resource_version.clone().unwrap_or_default();
     let params = WatchParams::default().fields("metadata.name=after");
     let mut changes = maps.watch(&params, &version).await?.boxed();
-    blocking(|| {
-        etcd.kill(0);
-        etcd.restart(0);
-    });
+    etcd.kill(0);
+    etcd.restart(0);
     eventually("a write to be accepted again", || async {
         match maps.create(&PostParams::default(), &map("after", "1")?).await {
             Ok(_) => Ok(()),
@@ -104,7 +97,7 @@ async fn a_cluster_on_an_external_etcd_survives_restarts() -> Result<()> {
     cluster.stop().await;
 
     // Restart both etcd and the API server.
-    blocking(|| etcd.restart(0));
+    etcd.restart(0);
     let cluster = Cluster::start()
         .data_dir(&data)
         .flags(&["--datastore-endpoints", &etcd.endpoints().join(",")])
@@ -114,6 +107,5 @@ async fn a_cluster_on_an_external_etcd_survives_restarts() -> Result<()> {
     wait_for_response(&cluster, "hello to respond again").await?;
     three_ready_pods(&cluster.client(), "the pods to be Ready again").await?;
     count_run(&cluster, 2).await?;
-    cluster.stop().await;
     Ok(())
 }

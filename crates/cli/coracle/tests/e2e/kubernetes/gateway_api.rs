@@ -103,7 +103,7 @@ async fn wait_for_condition(cluster: &Cluster, object: &str, pointer: &str, cond
     .await
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn routes_reach_pods_and_require_grant_across_namespaces() -> Result<()> {
     let cluster = Cluster::start().await?;
     cluster.apply(&format!("{}\n---\n{}", web("default"), web("shop"))).await?;
@@ -136,11 +136,10 @@ async fn routes_reach_pods_and_require_grant_across_namespaces() -> Result<()> {
         http::Request::delete(format!("{GROUP}/namespaces/shop/referencegrants/web")).body(Vec::new())?;
     cluster.client().request_text(grant).await?;
     wait_for_response(&cluster, "b.test/?to=shop", None, "HTTP/1.1 500").await?;
-    cluster.stop().await;
     Ok(())
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn gateways_with_address_range_are_isolated() -> Result<()> {
     let cluster = Cluster::start().await?;
     let class = "name: own, annotations: {gateway.coracle.dev/address-range: 127.0.2.0/24}";
@@ -164,12 +163,11 @@ async fn gateways_with_address_range_are_isolated() -> Result<()> {
         })
         .await?;
     }
-    cluster.stop().await;
     Ok(())
 }
 
 /// The API server serves as the TLS backend.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn tls_termination_passthrough_and_backend_tls() -> Result<()> {
     let cluster = Cluster::start().await?;
     let gateway = "gatewayClassName: coracle,
@@ -222,13 +220,12 @@ async fn tls_termination_passthrough_and_backend_tls() -> Result<()> {
     wait_for_condition(&cluster, "gateways/g", "/listeners/0", "ResolvedRefs:ResolvedRefs").await?;
     cluster.apply(&secret(&client.key_pem)).await?;
     wait_for_condition(&cluster, "gateways/g", "/listeners/0", "ResolvedRefs:InvalidCertificateRef").await?;
-    cluster.stop().await;
     Ok(())
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn crds_reject_invalid_specs() -> Result<()> {
-    let cluster = Cluster::start().await?;
+    let cluster = Cluster::shared();
     let http =
         |more: &str| format!("gatewayClassName: c, listeners: [{{name: a, port: 80, protocol: HTTP{more}}}]");
     let prefix = "filters: [{type: URLRewrite, urlRewrite: {path: {type: ReplacePrefixMatch, replacePrefixMatch: /}}}]";
@@ -265,6 +262,5 @@ async fn crds_reject_invalid_specs() -> Result<()> {
             .with_context(|| format!("{spec} was accepted"))?;
         ensure!(format!("{rejection:#}").contains(complaint), "{spec}: {rejection:#}");
     }
-    cluster.stop().await;
     Ok(())
 }

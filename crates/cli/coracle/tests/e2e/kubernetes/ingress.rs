@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use coracle_client::controls::{Fault, RequestFault, RequestMatch};
@@ -22,11 +23,17 @@ use tokio::net::TcpStream;
 use crate::harness::Cluster;
 use crate::kubernetes::node_metrics::Scrape;
 
-const HOST: &str = "hello.test";
+/// The pause between the requests of a client that runs during rollouts.
+const REQUEST_PAUSE: Duration = Duration::from_millis(10);
 const COLD_STARTS: &str = "coracle_gateway_cold_start_duration_seconds_count";
 
+fn host(cluster: &Cluster) -> String {
+    cluster.unique_host("hello.test")
+}
+
 /// Pods of the hello sample behind a Service and an Ingress. A new `version` rolls them.
-fn application(replicas: u32, version: u32, annotations: &str) -> String {
+fn application(cluster: &Cluster, replicas: u32, version: u32, annotations: &str) -> String {
+    let host = host(cluster);
     format!(
         "apiVersion: apps/v1
 kind: Deployment
@@ -49,28 +56,27 @@ apiVersion: networking.k8s.io/v1
 kind: Ingress
 metadata: {{name: hello, annotations: {{nginx.ingress.kubernetes.io/ssl-redirect: 'false'}}}}
 spec:
-  tls: [{{hosts: [{HOST}], secretName: hello-tls}}]
+  tls: [{{hosts: [{host}], secretName: hello-tls}}]
   rules:
-  - host: {HOST}
+  - host: {host}
     http: {{paths: [{{path: /, pathType: Prefix, backend: {{service: {{name: hello, port: {{name: http}}}}}}}}]}}
 "
     )
 }
 
-/// Starts a cluster with the application. Also returns each node's HTTP and HTTPS addresses from the Ingress
-/// status.
-async fn start(agents: u16, manifest: &str) -> Result<(Cluster, Vec<[SocketAddr; 2]>)> {
-    let cluster = Cluster::start().agents(agents).free_gateway_ports().await?;
+/// Applies the application, and returns each node's HTTP and HTTPS addresses from the Ingress status.
+async fn serve(cluster: &Cluster, manifest: &str) -> Result<Vec<[SocketAddr; 2]>> {
+    let node_count = cluster.ready_json["nodeIPs"].as_array().context("no nodes")?.len();
     cluster.apply(manifest).await?;
     let ingresses: Api<Ingress> = Api::default_namespaced(cluster.client());
-    let addresses = eventually("all nodes in the status", || async {
+    eventually("all nodes in the status", || async {
         let nodes = ingresses
             .get("hello")
             .await?
             .status
             .and_then(|status| status.load_balancer?.ingress)
             .unwrap_or_default();
-        ensure!(nodes.len() == usize::from(agents), "{nodes:?}");
+        ensure!(nodes.len() == node_count, "{nodes:?}");
         let addresses = nodes.into_iter().map(|node| {
             let ip = node.ip.unwrap_or_default();
             let ports = node.ports.unwrap_or_default();
@@ -78,23 +84,28 @@ async fn start(agents: u16, manifest: &str) -> Result<(Cluster, Vec<[SocketAddr;
         });
         addresses.collect::<Result<_>>()
     })
-    .await?;
-    Ok((cluster, addresses))
+    .await
 }
 
-async fn send_request(stream: impl AsyncRead + AsyncWrite + Unpin, path: &str) -> Result<(u16, String)> {
-    send_with_headers(stream, path, "").await
+async fn send_request(
+    cluster: &Cluster,
+    stream: impl AsyncRead + AsyncWrite + Unpin,
+    path: &str,
+) -> Result<(u16, String)> {
+    send_with_headers(cluster, stream, path, "").await
 }
 
 /// Sends a GET; `headers` are whole lines.
 async fn send_with_headers(
+    cluster: &Cluster,
     mut stream: impl AsyncRead + AsyncWrite + Unpin,
     path: &str,
     headers: &str,
 ) -> Result<(u16, String)> {
+    let host = host(cluster);
     stream
         .write_all(
-            format!("GET {path} HTTP/1.1\r\nhost: {HOST}\r\n{headers}connection: close\r\n\r\n").as_bytes(),
+            format!("GET {path} HTTP/1.1\r\nhost: {host}\r\n{headers}connection: close\r\n\r\n").as_bytes(),
         )
         .await?;
     let mut response = String::new();
@@ -103,27 +114,26 @@ async fn send_with_headers(
     Ok((head[9..12].parse()?, body.to_owned()))
 }
 
-async fn get(address: SocketAddr, path: &str) -> Result<(u16, String)> {
-    send_request(TcpStream::connect(address).await?, path).await
+async fn get(cluster: &Cluster, address: SocketAddr, path: &str) -> Result<(u16, String)> {
+    send_request(cluster, TcpStream::connect(address).await?, path).await
 }
 
-async fn wait_for_http_status(address: SocketAddr, status: u16) -> Result<String> {
+async fn wait_for_http_status(cluster: &Cluster, address: SocketAddr, status: u16) -> Result<String> {
     eventually(&format!("status {status}"), || async {
-        let response = get(address, "/").await?;
+        let response = get(cluster, address, "/").await?;
         ensure!(response.0 == status, "{response:?}");
         Ok(response.1)
     })
     .await
 }
 
-/// Replaces the ingress-nginx annotations of an Ingress for [`HOST`], which has the name of its Service.
+/// Replaces the ingress-nginx annotations of an Ingress for the [`host`], which has the name of its Service.
 async fn annotate(cluster: &Cluster, name: &str, annotations: &[(&str, &str)]) -> Result<()> {
     let annotation =
         |(key, value): &(&str, &str)| (format!("nginx.ingress.kubernetes.io/{key}"), json!(value));
     let annotations: serde_json::Map<_, _> = annotations.iter().map(annotation).collect();
     let backend = json!({"service": {"name": name, "port": {"number": 80}}});
-    let rule =
-        json!({"host": HOST, "http": {"paths": [{"path": "/", "pathType": "Prefix", "backend": backend}]}});
+    let rule = json!({"host": host(cluster), "http": {"paths": [{"path": "/", "pathType": "Prefix", "backend": backend}]}});
     let metadata = json!({"name": name, "annotations": annotations});
     let ingress = json!({"apiVersion": "networking.k8s.io/v1", "kind": "Ingress", "metadata": metadata, "spec": {"rules": [rule]}});
     cluster.apply(&ingress.to_string()).await
@@ -149,11 +159,12 @@ async fn pods(cluster: &Cluster, labels: &str) -> Result<Vec<Pod>> {
     Ok(Api::default_namespaced(cluster.client()).list(&ListParams::default().labels(labels)).await?.items)
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn every_node_serves_an_ingress_until_it_is_deleted() -> Result<()> {
-    let (cluster, nodes) = start(2, &application(1, 1, "")).await?;
+    let cluster = Cluster::start().agents(2).free_gateway_ports().await?;
+    let nodes = serve(&cluster, &application(&cluster, 1, 1, "")).await?;
     for [http, _] in &nodes {
-        ensure!(wait_for_http_status(*http, 200).await?.starts_with("Hello from hello-"));
+        ensure!(wait_for_http_status(&cluster, *http, 200).await?.starts_with("Hello from hello-"));
     }
     let request = http::Request::get("/api/v1/nodes/node-1/proxy/metrics").body(Vec::new())?;
     let metrics = cluster.client().request_text(request).await?;
@@ -166,19 +177,19 @@ async fn every_node_serves_an_ingress_until_it_is_deleted() -> Result<()> {
         TcpStream::connect(nodes[0][0]).await.err().context("the port is still open")
     })
     .await?;
-    cluster.stop().await;
     Ok(())
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn new_certificate_applies_immediately_without_exposing_other_secrets() -> Result<()> {
-    let (cluster, nodes) = start(1, &application(1, 1, "")).await?;
+    let cluster = Cluster::start().free_gateway_ports().await?;
+    let nodes = serve(&cluster, &application(&cluster, 1, 1, "")).await?;
     ensure!(cluster.event("hello", "CertificateNotUsable").await?.contains("hello-tls does not exist"));
-    wait_for_http_status(nodes[0][0], 200).await?;
+    wait_for_http_status(&cluster, nodes[0][0], 200).await?;
     for _ in 0..2 {
         let authority = Pki::load_or_create(None)?;
         let request =
-            CertRequest { cn: HOST.into(), org: None, sans: vec![HOST.into()], usage: Usage::Server };
+            CertRequest { cn: host(&cluster), org: None, sans: vec![host(&cluster)], usage: Usage::Server };
         let issued = authority.issue(&request)?;
         let data = json!({"tls.crt": issued.cert_pem, "tls.key": issued.key_pem, "password": "p"});
         let secret = json!({"apiVersion": "v1", "kind": "Secret", "metadata": {"name": "hello-tls"}, "stringData": data});
@@ -187,7 +198,8 @@ async fn new_certificate_applies_immediately_without_exposing_other_secrets() ->
             tokio_rustls::TlsConnector::from(Arc::new(coracle_pki::tls::client(None, authority.ca_pem())?));
         let response = eventually("the certificate from this CA", || async {
             send_request(
-                connector.connect(HOST.try_into()?, TcpStream::connect(nodes[0][1]).await?).await?,
+                &cluster,
+                connector.connect(host(&cluster).try_into()?, TcpStream::connect(nodes[0][1]).await?).await?,
                 "/",
             )
             .await
@@ -214,13 +226,13 @@ async fn new_certificate_applies_immediately_without_exposing_other_secrets() ->
             .context("the copy still exists")
     })
     .await?;
-    cluster.stop().await;
     Ok(())
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn rollouts_and_evictions_lose_no_request() -> Result<()> {
-    let (cluster, nodes) = start(2, &application(2, 0, "")).await?;
+    let cluster = Cluster::start().agents(2).free_gateway_ports().await?;
+    let nodes = serve(&cluster, &application(&cluster, 2, 0, "")).await?;
     let deployments: Api<Deployment> = Api::default_namespaced(cluster.client());
     let settled = async |version: u32| {
         eventually("the rollout", || async {
@@ -239,18 +251,19 @@ async fn rollouts_and_evictions_lose_no_request() -> Result<()> {
         .await
     };
     settled(0).await?;
-    try_join_all(nodes.iter().map(|[http, _]| wait_for_http_status(*http, 200))).await?;
+    try_join_all(nodes.iter().map(|[http, _]| wait_for_http_status(&cluster, *http, 200))).await?;
     let is_done = AtomicBool::new(false);
     let load = try_join_all(nodes.iter().cycle().take(4).map(async |[http, _]| {
         while !is_done.load(Ordering::Relaxed) {
-            let response = get(*http, "/").await?;
+            let response = get(&cluster, *http, "/").await?;
             ensure!(response.0 == 200, "{response:?}");
+            tokio::time::sleep(REQUEST_PAUSE).await;
         }
         Ok(())
     }));
     let changes = async {
         for version in 1..=3 {
-            cluster.apply(&application(2, version, "")).await?;
+            cluster.apply(&application(&cluster, 2, version, "")).await?;
             settled(version).await?;
         }
         let victim = pods(&cluster, "app").await?.swap_remove(0).metadata.name.unwrap_or_default();
@@ -260,24 +273,24 @@ async fn rollouts_and_evictions_lose_no_request() -> Result<()> {
         Ok(())
     };
     tokio::try_join!(load, changes)?;
-    cluster.stop().await;
     Ok(())
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn node_failure_loses_no_requests() -> Result<()> {
+    let cluster = Cluster::start().agents(2).free_gateway_ports().await?;
     let on = |node: &str, replicas| {
         let placed = format!("      nodeName: {node}\n      containers:");
-        let pinned = application(replicas, 1, "").replace("      containers:", &placed);
+        let pinned = application(&cluster, replicas, 1, "").replace("      containers:", &placed);
         pinned.replacen("name: hello", &format!("name: {node}"), 1)
     };
-    let (cluster, nodes) = start(2, &format!("{}---\n{}", on("node-1", 1), on("node-2", 6))).await?;
+    let nodes = serve(&cluster, &format!("{}---\n{}", on("node-1", 1), on("node-2", 6))).await?;
     let survivor = nodes
         .iter()
         .map(|[http, _]| *http)
         .find(|http| http.ip() == cluster.node_ip(0))
         .context("no node-1")?;
-    let burst = async || try_join_all((0..50).map(|_| get(survivor, "/"))).await;
+    let burst = async || try_join_all((0..50).map(|_| get(&cluster, survivor, "/"))).await;
     // This also fills the pools with connections that are about to break.
     eventually("responses from all pods", || async {
         let responses: BTreeSet<_> =
@@ -291,15 +304,16 @@ async fn node_failure_loses_no_requests() -> Result<()> {
         let responses = burst().await?;
         ensure!(responses.iter().all(|response| response.0 == 200), "{responses:?}");
     }
-    cluster.stop().await;
     Ok(())
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn network_policies_apply_to_client() -> Result<()> {
-    let (cluster, nodes) = start(2, &application(1, 1, "")).await?;
-    let all_answer =
-        async |status| try_join_all(nodes.iter().map(|[http, _]| wait_for_http_status(*http, status))).await;
+    let cluster = Cluster::start().agents(2).free_gateway_ports().await?;
+    let nodes = serve(&cluster, &application(&cluster, 1, 1, "")).await?;
+    let all_answer = async |status| {
+        try_join_all(nodes.iter().map(|[http, _]| wait_for_http_status(&cluster, *http, status))).await
+    };
     all_answer(200).await?;
     for (range, status) in [("192.0.2.0/24", 502), ("127.0.0.0/8", 200)] {
         let spec = json!({"podSelector": {}, "ingress": [{"from": [{"ipBlock": {"cidr": range}}]}]});
@@ -307,14 +321,14 @@ async fn network_policies_apply_to_client() -> Result<()> {
         cluster.apply(&policy.to_string()).await?;
         all_answer(status).await?;
     }
-    cluster.stop().await;
     Ok(())
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn requests_wake_an_application_at_zero_and_probes_do_not() -> Result<()> {
+    let cluster = Cluster::shared();
     let annotations = "scale.coracle.dev/idle-time: 2s, scale.coracle.dev/ignored-paths: /healthz";
-    let (cluster, nodes) = start(1, &application(1, 1, annotations)).await?;
+    let nodes = serve(&cluster, &application(&cluster, 1, 1, annotations)).await?;
     // A PodDisruptionBudget blocks evictions, not scaling.
     let budget = "{minAvailable: 1, selector: {matchLabels: {app: hello}}}";
     cluster
@@ -323,38 +337,39 @@ async fn requests_wake_an_application_at_zero_and_probes_do_not() -> Result<()> 
         ))
         .await?;
     let http = nodes[0][0];
-    wait_for_http_status(http, 200).await?;
+    wait_for_http_status(&cluster, http, 200).await?;
     eventually("the workload to scale to zero despite probes", || async {
-        ensure!(get(http, "/healthz").await?.0 == 503 && pods(&cluster, "app").await?.is_empty());
+        ensure!(get(&cluster, http, "/healthz").await?.0 == 503 && pods(&cluster, "app").await?.is_empty());
         Ok(())
     })
     .await?;
-    let responses = try_join_all((0..100).map(|_| get(http, "/"))).await?;
+    let responses = try_join_all((0..100).map(|_| get(&cluster, http, "/"))).await?;
     ensure!(responses.iter().all(|response| response.0 == 200), "{responses:?}");
-    ensure!(Scrape::get(&cluster, "").await?.value(COLD_STARTS, "service=hello result=success")? > 0.0);
-    cluster.stop().await;
+    let labels = format!("namespace={} service=hello result=success", cluster.namespace());
+    ensure!(Scrape::get(&cluster, "").await?.value(COLD_STARTS, &labels)? > 0.0);
     Ok(())
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn paused_workload_holds_requests_while_its_pod_terminates_and_afterward() -> Result<()> {
+    let cluster = Cluster::shared();
     // The hook keeps the terminating pod serving until it is deleted by force.
     let manifest = |replicas, timeout| {
         let annotations =
             format!("scale.coracle.dev/paused: 'true', scale.coracle.dev/activation-timeout: {timeout}");
-        application(replicas, 1, &annotations)
+        application(&cluster, replicas, 1, &annotations)
             .replace("      containers:", "      terminationGracePeriodSeconds: 600\n      containers:")
             .replace(
                 "{name: hello, image:",
                 "{name: hello, lifecycle: {preStop: {sleep: {seconds: 600}}}, image:",
             )
     };
-    let (cluster, nodes) = start(1, &manifest(1, "1s")).await?;
+    let nodes = serve(&cluster, &manifest(1, "1s")).await?;
     let http = nodes[0][0];
-    wait_for_http_status(http, 200).await?;
+    wait_for_http_status(&cluster, http, 200).await?;
 
     cluster.apply(&manifest(0, "1s")).await?;
-    let timeout = wait_for_http_status(http, 503).await?;
+    let timeout = wait_for_http_status(&cluster, http, 503).await?;
     ensure!(timeout.contains("no pod became ready in time"), "{timeout}");
     let [old] = &pods(&cluster, "app").await?[..] else { anyhow::bail!("expected only the terminating pod") };
 
@@ -362,26 +377,26 @@ async fn paused_workload_holds_requests_while_its_pod_terminates_and_afterward()
     Api::<Pod>::default_namespaced(cluster.client())
         .delete(old, &DeleteParams::default().grace_period(0))
         .await?;
-    ensure!(get(http, "/").await?.1.contains("no pod became ready in time"));
+    ensure!(get(&cluster, http, "/").await?.1.contains("no pod became ready in time"));
     ensure!(pods(&cluster, "app").await?.is_empty(), "a request scaled the workload up");
 
     // The request is either held already, or arrives before the new pod is ready.
-    let scaled_up = manifest(1, "1m").replace("600", "1");
-    let (response, applied) = tokio::join!(get(http, "/"), cluster.apply(&scaled_up));
+    let scaled_up = manifest(1, "1m").replace(": 600", ": 1");
+    let (response, applied) = tokio::join!(get(&cluster, http, "/"), cluster.apply(&scaled_up));
     applied?;
     ensure!(response?.0 == 200);
-    cluster.stop().await;
     Ok(())
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn request_reports_activation_failure() -> Result<()> {
+    let cluster = Cluster::start().free_gateway_ports().await?;
     let annotations = "scale.coracle.dev/idle-time: 1m, scale.coracle.dev/activation-timeout: 1s";
-    let nowhere = application(1, 1, annotations)
+    let nowhere = application(&cluster, 1, 1, annotations)
         .replace("      containers:", "      nodeSelector: {zone: none}\n      containers:");
-    let (cluster, nodes) = start(1, &nowhere).await?;
+    let nodes = serve(&cluster, &nowhere).await?;
     eventually("the activation failure to be reported", || async {
-        let why = wait_for_http_status(nodes[0][0], 503).await?;
+        let why = wait_for_http_status(&cluster, nodes[0][0], 503).await?;
         ensure!(
             why.contains("no pod became ready in time") && why.contains("node affinity/selector"),
             "{why}"
@@ -400,24 +415,34 @@ async fn request_reports_activation_failure() -> Result<()> {
     cluster.controls().inject(Fault::Api(rejection)).await?;
     eventually("the API server failure to be reported", || async {
         // Two, so that the load changes and is reported.
-        let reasons = try_join_all([(); 2].map(|()| wait_for_http_status(nodes[0][0], 503))).await?;
+        let reasons =
+            try_join_all([(); 2].map(|()| wait_for_http_status(&cluster, nodes[0][0], 503))).await?;
         ensure!(reasons[0].contains("cannot write to the API server"), "{reasons:?}");
         Ok(())
     })
     .await?;
-    cluster.stop().await;
     Ok(())
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn older_canary_with_weight_zero_gets_only_selected_requests() -> Result<()> {
-    let (cluster, nodes) =
-        start(1, &format!("{}---\n{}", application(1, 1, ""), second_application("default", "beta"))).await?;
+    let cluster = Cluster::shared();
+    let nodes = serve(
+        &cluster,
+        &format!(
+            "{}---\n{}",
+            application(&cluster, 1, 1, ""),
+            second_application(cluster.namespace(), "beta")
+        ),
+    )
+    .await?;
     let served_by = async |headers| {
-        anyhow::Ok(send_with_headers(TcpStream::connect(nodes[0][0]).await?, "/", headers).await?.1)
+        anyhow::Ok(send_with_headers(&cluster, TcpStream::connect(nodes[0][0]).await?, "/", headers).await?.1)
     };
     // Another route keeps the gateway's port open while the host has only a canary.
-    let spec = "{rules: [{host: other.test}], defaultBackend: {service: {name: none, port: {number: 80}}}}";
+    let path = "{path: /, pathType: Prefix, backend: {service: {name: none, port: {number: 80}}}}";
+    let spec =
+        format!("{{rules: [{{host: {}, http: {{paths: [{path}]}}}}]}}", cluster.unique_host("other.test"));
     let other =
         format!("apiVersion: networking.k8s.io/v1\nkind: Ingress\nmetadata: {{name: other}}\nspec: {spec}");
     cluster.apply(&other).await?;
@@ -435,18 +460,18 @@ async fn older_canary_with_weight_zero_gets_only_selected_requests() -> Result<(
     for _ in 0..20 {
         ensure!(served_by("").await?.starts_with("Hello from hello-"));
     }
-    cluster.stop().await;
     Ok(())
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn basic_authentication_copies_only_hashes_and_fails_closed() -> Result<()> {
-    let (cluster, nodes) = start(1, &application(1, 1, "")).await?;
+    let cluster = Cluster::start().free_gateway_ports().await?;
+    let nodes = serve(&cluster, &application(&cluster, 1, 1, "")).await?;
     let http = nodes[0][0];
-    wait_for_http_status(http, 200).await?;
+    wait_for_http_status(&cluster, http, 200).await?;
     annotate(&cluster, "hello", &[("auth-type", "basic"), ("auth-secret", "users")]).await?;
     ensure!(cluster.event("hello", "AuthSecretNotUsable").await?.contains("users does not exist"));
-    wait_for_http_status(http, 503).await?;
+    wait_for_http_status(&cluster, http, 503).await?;
     let copies: Api<Secret> = Api::namespaced(cluster.client(), "coracle-gateway");
     for (entry, status) in [
         ("ann:$2y$04$abcdefghijklmnopqrstuu2r9OfJnfCsdneAXAGHnS4UpFFP8WIrW", 200),
@@ -459,43 +484,45 @@ async fn basic_authentication_copies_only_hashes_and_fails_closed() -> Result<()
         eventually("the password to apply", || async {
             // The credentials are `ann:secret`.
             let headers = "authorization: Basic YW5uOnNlY3JldA==\r\n";
-            ensure!(send_with_headers(TcpStream::connect(http).await?, "/", headers).await?.0 == status);
+            ensure!(
+                send_with_headers(&cluster, TcpStream::connect(http).await?, "/", headers).await?.0 == status
+            );
             Ok(())
         })
         .await?;
-        ensure!(get(http, "/").await?.0 == 401);
+        ensure!(get(&cluster, http, "/").await?.0 == 401);
         let copied =
             copies.list(&ListParams::default()).await?.items.into_iter().flat_map(|copy| copy.data).flatten();
         ensure!(copied.map(|(_, value)| value.0).eq([format!("{entry}\n").into_bytes()]));
     }
     Api::<Secret>::default_namespaced(cluster.client()).delete("users", &DeleteParams::default()).await?;
-    wait_for_http_status(http, 503).await?;
+    wait_for_http_status(&cluster, http, 503).await?;
     annotate(&cluster, "hello", &[("auth-tls-secret", "default/ca")]).await?;
     ensure!(cluster.event("hello", "UnsupportedAccessControl").await?.contains("auth-tls-secret"));
-    cluster.stop().await;
     Ok(())
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn network_policies_apply_to_auth_url() -> Result<()> {
-    let (cluster, nodes) = start(1, &application(1, 1, "")).await?;
-    cluster.apply(&second_application("kube-public", "sso")).await?;
+    let cluster = Cluster::shared();
+    let nodes = serve(&cluster, &application(&cluster, 1, 1, "")).await?;
+    let accounts = cluster.add_namespace("accounts").await?;
+    cluster.apply(&second_application(&accounts, "sso")).await?;
     let pod_ip = cluster
-        .ready_pod("kube-public", "sso")
+        .ready_pod(&accounts, "sso")
         .await?
         .status
         .and_then(|status| status.pod_ip)
         .context("no IP")?;
-    for url in ["http://sso.kube-public.svc.cluster.local/".to_owned(), format!("http://{pod_ip}:8080/")] {
+    for url in [format!("http://sso.{accounts}.svc.cluster.local/"), format!("http://{pod_ip}:8080/")] {
         annotate(&cluster, "hello", &[("auth-url", &url)]).await?;
         for (range, status) in [("127.0.0.0/8", 200), ("192.0.2.0/24", 500)] {
             let spec = json!({"podSelector": {}, "ingress": [{"from": [{"ipBlock": {"cidr": range}}]}]});
-            let metadata = json!({"name": "p", "namespace": "kube-public"});
+            let metadata = json!({"name": "p", "namespace": accounts});
             let policy = json!({"apiVersion": "networking.k8s.io/v1", "kind": "NetworkPolicy", "metadata": metadata, "spec": spec});
             cluster.apply(&policy.to_string()).await?;
-            wait_for_http_status(nodes[0][0], status).await?;
+            wait_for_http_status(&cluster, nodes[0][0], status).await?;
         }
     }
-    cluster.stop().await;
     Ok(())
 }

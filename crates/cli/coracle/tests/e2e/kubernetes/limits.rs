@@ -20,11 +20,12 @@ fn http_request(path: &str, body: Vec<u8>) -> Result<http::Request<Vec<u8>>> {
     Ok(http::Request::post(path).header("content-type", "application/json").body(body)?)
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn malformed_requests_return_status() -> Result<()> {
-    let cluster = Cluster::start().agents(0).await?;
+    let cluster = Cluster::shared();
+    let namespace = cluster.namespace();
     let client = cluster.client();
-    let maps = "/api/v1/namespaces/default/configmaps";
+    let maps = &format!("/api/v1/namespaces/{namespace}/configmaps");
     let deep = format!("{{\"a\":{}1{}}}", "[".repeat(100_000), "]".repeat(100_000));
     refused(&client, maps, b"{".to_vec(), 400).await?;
     refused(&client, maps, b"\xff\xfe".to_vec(), 400).await?;
@@ -34,22 +35,22 @@ async fn malformed_requests_return_status() -> Result<()> {
         json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "UPPER"}, "data": {"k": "v"}});
     refused(&client, maps, serde_json::to_vec(&wrong)?, 422).await?;
     let quantity = json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "p"},
-        "spec": {"containers": [{"name": "c", "image": "i", "resources": {"requests": {"cpu": "1e9999999999"}}}]}});
+        "spec": {"containers": [{"name": "c", "image": "coracle.local/samples/hello", "resources": {"requests": {"cpu": "1e9999999999"}}}]}});
     let started_at = std::time::Instant::now();
-    let request = http_request("/api/v1/namespaces/default/pods", serde_json::to_vec(&quantity)?)?;
+    let request =
+        http_request(&format!("/api/v1/namespaces/{namespace}/pods"), serde_json::to_vec(&quantity)?)?;
     ensure!(client.request::<Value>(request).await.is_err());
     ensure!(started_at.elapsed().as_secs() < 60, "a quantity took {:?}", started_at.elapsed());
     let api: Api<ConfigMap> = Api::default_namespaced(client);
     let good: ConfigMap = serde_json::from_value(json!({"metadata": {"name": "still-alive"}}))?;
     api.create(&PostParams::default(), &good).await?;
-    cluster.stop().await;
     Ok(())
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn server_side_apply_shares_fields_and_refuses_conflicts() -> Result<()> {
     use kube::api::{Patch, PatchParams};
-    let cluster = Cluster::start().agents(0).await?;
+    let cluster = Cluster::shared();
     let maps: Api<ConfigMap> = Api::default_namespaced(cluster.client());
     let apply = async |params: PatchParams, data: serde_json::Value| {
         let body =
@@ -70,12 +71,11 @@ async fn server_side_apply_shares_fields_and_refuses_conflicts() -> Result<()> {
     managers.sort();
     // An applied empty map is owned just like a non-empty one.
     ensure!(managers == ["alpha", "beta"], "{managers:?}");
-    cluster.stop().await;
     Ok(())
 }
 
 /// A quadratic algorithm would stall the server for minutes here.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn long_lists_do_not_stall_server() -> Result<()> {
     const ITEMS: usize = 40_000;
     let cluster = Cluster::start().agents(0).await?;
@@ -106,11 +106,10 @@ async fn long_lists_do_not_stall_server() -> Result<()> {
         ensure!(matches!(response, Ok(_) | Err(kube::Error::Api(_))), "{path}: {response:?}");
     }
     ensure!(started_at.elapsed().as_secs() < 240, "the requests took {:?}", started_at.elapsed());
-    cluster.stop().await;
     Ok(())
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn saturated_priority_level_does_not_block_others() -> Result<()> {
     let cluster = Cluster::start().agents(0).await?;
     cluster
@@ -151,6 +150,5 @@ spec:
     .await?;
     // Adam is not authorized either, but his request was processed.
     ensure!(ask("adam").await?.0 == 403);
-    cluster.stop().await;
     Ok(())
 }

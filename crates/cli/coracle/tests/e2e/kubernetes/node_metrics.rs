@@ -98,7 +98,7 @@ impl Scrape {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn metrics_match_the_activity_of_pods() -> Result<()> {
     let cluster = Cluster::start().await?;
     cluster.apply(&PODS.replace("CONTENT", &"x".repeat(FILE_BYTES))).await?;
@@ -129,7 +129,6 @@ async fn metrics_match_the_activity_of_pods() -> Result<()> {
         kubelet.expect(&[("kubelet_running_pods", "", 2)])
     })
     .await?;
-    cluster.stop().await;
     Ok(())
 }
 

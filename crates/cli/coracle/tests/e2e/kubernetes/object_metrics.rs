@@ -69,7 +69,7 @@ async fn scrape(cluster: &Cluster) -> kube::Result<String> {
     cluster.client().request_text(Request::get(PATH).body(Vec::new()).map_err(kube::Error::HttpError)?).await
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn describes_current_objects_and_fails_rather_than_omitting_any() -> Result<()> {
     let cluster = Cluster::start().etcd_api().await?;
     cluster.apply(MANIFEST).await?;

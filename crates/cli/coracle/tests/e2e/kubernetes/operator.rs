@@ -48,9 +48,9 @@ async fn reconcile(wish: Arc<ConfigMap>, client: Arc<Client>) -> Result<Action, 
     outcome.await.map_err(|error| Failed(error.to_string()))
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn an_operator_reconciles_and_cleans_up() -> Result<()> {
-    let cluster = Cluster::start().agents(0).await?;
+    let cluster = Cluster::shared();
     let client = cluster.client();
     let maps: Api<ConfigMap> = Api::default_namespaced(client.clone());
     let secrets: Api<Secret> = Api::default_namespaced(client.clone());
@@ -82,7 +82,7 @@ async fn an_operator_reconciles_and_cleans_up() -> Result<()> {
     secrets.delete("boat", &DeleteParams::default()).await?;
     eventually("the Secret to be recreated", || colour("blue")).await?;
     eventually("the reflector to observe the object", || async {
-        let known = reader.get(&ObjectRef::new("boat").within("default")).context("not found")?;
+        let known = reader.get(&ObjectRef::new("boat").within(cluster.namespace())).context("not found")?;
         ensure!(known.finalizers() == [FINALIZER] && known.data == maps.get("boat").await?.data);
         Ok(())
     })
@@ -105,6 +105,5 @@ async fn an_operator_reconciles_and_cleans_up() -> Result<()> {
     .await?;
     operator.abort();
     mirror.abort();
-    cluster.stop().await;
     Ok(())
 }

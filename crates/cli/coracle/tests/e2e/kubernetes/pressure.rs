@@ -29,7 +29,7 @@ fn state(pod: &Pod) -> (Option<&str>, Option<&str>) {
     (status.and_then(|s| s.phase.as_deref()), status.and_then(|s| s.reason.as_deref()))
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn higher_priority_pod_preempts_another() -> Result<()> {
     let cluster = Cluster::start().await?;
     let nodes: Api<Node> = Api::all(cluster.client());
@@ -46,11 +46,10 @@ async fn higher_priority_pod_preempts_another() -> Result<()> {
     let pods: Api<Pod> = Api::default_namespaced(cluster.client());
     ensure!(pods.get_opt("less").await?.is_none(), "both pods are running");
     ensure!(cluster.event("less", "Preempted").await?.contains("on node node-1"));
-    cluster.stop().await;
     Ok(())
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn memory_pressure_is_reported_and_evicts_pod() -> Result<()> {
     let cluster = Cluster::start().flag("--eviction-hard=memory.available<1000Ti").await?;
     let nodes: Api<Node> = Api::all(cluster.client());
@@ -78,11 +77,10 @@ async fn memory_pressure_is_reported_and_evicts_pod() -> Result<()> {
         Ok(())
     })
     .await?;
-    cluster.stop().await;
     Ok(())
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn pods_terminate_before_node_shutdown() -> Result<()> {
     let dir = tempfile::tempdir()?;
     let data = dir.path().join("data");
@@ -98,11 +96,10 @@ async fn pods_terminate_before_node_shutdown() -> Result<()> {
         let pod = pods.get(name).await?;
         ensure!(state(&pod) == (Some("Failed"), Some("Terminated")), "{name}: {:?}", pod.status);
     }
-    cluster.stop().await;
     Ok(())
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn resizes_and_debugs_running_pod() -> Result<()> {
     let cluster = Cluster::start().await?;
     cluster.apply(&pod("web", "", "requests: {memory: 32Mi}, limits: {memory: 64Mi}")).await?;
@@ -146,6 +143,5 @@ async fn resizes_and_debugs_running_pod() -> Result<()> {
     let params = kube::api::LogParams { container: Some("look".to_owned()), ..Default::default() };
     ensure!(pods.logs("web", &params).await? == "looking\n");
     pods.delete("web", &DeleteParams::default()).await?;
-    cluster.stop().await;
     Ok(())
 }

@@ -15,9 +15,9 @@ const OPENAPI_ACCEPT: &str = "application/com.github.proto-openapi.spec.v2@v1.0+
 const OPENAPI_CONTENT_TYPE: &str = "application/com.github.proto-openapi.spec.v2.v1.0+protobuf";
 const KITES: &str = "apiVersion: apiextensions.k8s.io/v1
 kind: CustomResourceDefinition
-metadata: {name: kites.gold.test}
+metadata: {name: kites.GROUP}
 spec:
-  group: gold.test
+  group: GROUP
   scope: Namespaced
   names: {plural: kites, kind: Kite}
   versions:
@@ -64,7 +64,7 @@ async fn kubectl(cluster: &Cluster, program: &Path, line: &str) -> Result<String
     cluster.run(program, &arguments).await
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn kubectls_imperative_commands_work() -> Result<()> {
     let Some(program) = tool("kubectl") else { return Ok(()) };
     let cluster = Cluster::start().agents(0).await?;
@@ -98,7 +98,6 @@ async fn kubectls_imperative_commands_work() -> Result<()> {
     let again = cluster.run_raw(&program, &["create", "namespace", "harbour"]).await?;
     let output = String::from_utf8_lossy(&again.stderr);
     ensure!(!again.status.success() && output.contains("namespaces \"harbour\" already exists"), "{output}");
-    cluster.stop().await;
     Ok(())
 }
 
@@ -112,14 +111,15 @@ async fn get(client: &kube::Client, path: &str, accept: &str) -> Result<(u16, St
     Ok((code, media_type, response.into_body().collect_bytes().await?.to_vec()))
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn responds_with_protobuf_where_supported() -> Result<()> {
-    let cluster = Cluster::start().agents(0).await?;
+    let cluster = Cluster::shared();
+    let group = cluster.unique_host("test");
     let client = cluster.client();
-    cluster.apply(KITES).await?;
-    let kites = "/apis/gold.test/v1/namespaces/default/kites";
+    cluster.apply(&KITES.replace("GROUP", &group)).await?;
+    let kites = format!("/apis/{group}/v1/namespaces/{}/kites", cluster.namespace());
     eventually("the custom resource to be served", || async {
-        let (code, ..) = get(&client, kites, "application/json").await?;
+        let (code, ..) = get(&client, &kites, "application/json").await?;
         ensure!(code == 200, "{code}");
         Ok(())
     })
@@ -136,14 +136,13 @@ async fn responds_with_protobuf_where_supported() -> Result<()> {
         ("/apis", PROTOBUF, 200, PROTOBUF),
         ("/version", PROTOBUF, 200, "application/json"),
         ("/openapi/v2", OPENAPI_ACCEPT, 200, OPENAPI_CONTENT_TYPE),
-        (kites, either.as_str(), 200, "application/json"),
-        (kites, PROTOBUF, 406, PROTOBUF),
-        (kites, partial.as_str(), 200, PROTOBUF),
+        (kites.as_str(), either.as_str(), 200, "application/json"),
+        (kites.as_str(), PROTOBUF, 406, PROTOBUF),
+        (kites.as_str(), partial.as_str(), 200, PROTOBUF),
     ] {
         let got = get(&client, path, accept).await?;
         ensure!((got.0, got.1.as_str()) == (code, media_type), "{path} {accept}: {} {}", got.0, got.1);
         ensure!(got.2.starts_with(b"k8s\0") == (media_type == PROTOBUF), "{path} {accept}");
     }
-    cluster.stop().await;
     Ok(())
 }

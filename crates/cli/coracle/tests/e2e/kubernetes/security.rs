@@ -28,16 +28,10 @@ async fn curl(cluster: &Cluster, arguments: &[&str]) -> Result<Option<(u16, Stri
     Ok(Some((code.parse()?, body.to_owned())))
 }
 
-fn server(cluster: &Cluster) -> Result<String> {
-    let text = std::fs::read_to_string(cluster.kubeconfig())?;
-    let line = text.lines().find_map(|l| l.trim().strip_prefix("server: "));
-    Ok(line.unwrap_or_default().to_owned())
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn anonymous_user_reads_only_health_and_version() -> Result<()> {
-    let cluster = Cluster::start().agents(0).await?;
-    let server = server(&cluster)?;
+    let cluster = Cluster::shared();
+    let server = cluster.url();
     for (path, wanted) in [
         ("/version", 200),
         ("/healthz", 200),
@@ -52,14 +46,13 @@ async fn anonymous_user_reads_only_health_and_version() -> Result<()> {
         let Some((code, body)) = curl(&cluster, &[&format!("{server}{path}")]).await? else { return Ok(()) };
         ensure!(code == wanted || (wanted == 401 && code == 403), "{path}: {code} {body}");
     }
-    cluster.stop().await;
     Ok(())
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn rejects_invalid_tokens_and_ignores_identity_headers() -> Result<()> {
-    let cluster = Cluster::start().agents(0).await?;
-    let url = format!("{}/api/v1/namespaces", server(&cluster)?);
+    let cluster = Cluster::shared();
+    let url = format!("{}/api/v1/namespaces", cluster.url());
     for header in [
         "Authorization: Bearer nonsense",
         "Authorization: Bearer eyJhbGciOiJub25lIn0.e30.",
@@ -71,19 +64,17 @@ async fn rejects_invalid_tokens_and_ignores_identity_headers() -> Result<()> {
         let status: Value = serde_json::from_str(&body)?;
         ensure!(status["kind"] == "Status", "{body}");
     }
-    cluster.stop().await;
     Ok(())
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn files_have_owner_only_permissions() -> Result<()> {
     use std::os::unix::fs::PermissionsExt as _;
-    let cluster = Cluster::start().agents(0).await?;
-    let mode = std::fs::metadata(cluster.kubeconfig())?.permissions().mode();
+    let cluster = Cluster::shared();
+    let mode = std::fs::metadata(cluster.data_dir().join("kubeconfig"))?.permissions().mode();
     ensure!(mode & 0o777 == 0o600, "{mode:o}");
     let mode = std::fs::metadata(cluster.data_dir())?.permissions().mode();
     ensure!(mode & 0o777 == 0o700, "{mode:o}");
-    cluster.stop().await;
     Ok(())
 }
 
@@ -110,7 +101,7 @@ fn auth_webhook(request: &Parts, review: &Value) -> Value {
     json!({"kind": review["kind"], "apiVersion": review["apiVersion"], "status": status})
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn webhooks_authenticate_and_authorize() -> Result<()> {
     let pki = Pki::load_or_create(None)?;
     let certificate = CertRequest {
@@ -138,7 +129,7 @@ async fn webhooks_authenticate_and_authorize() -> Result<()> {
         .path_flag("--authentication-token-webhook-config-file", &who)
         .path_flag("--authorization-webhook-config-file", &may)
         .await?;
-    let base = format!("{}/api/v1/namespaces/default", server(&cluster)?);
+    let base = format!("{}/api/v1/namespaces/default", cluster.url());
     for (token, path, wanted) in [
         ("sesame", "/configmaps", 200),
         ("sesame", "/configmaps/kube-root-ca.crt", 403),
@@ -158,13 +149,13 @@ async fn webhooks_authenticate_and_authorize() -> Result<()> {
         let Some((code, body)) = request else { return Ok(()) };
         ensure!(code == 403 && body.contains(told), "{who}: {code} {body}");
     }
-    cluster.stop().await;
     Ok(())
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn populates_service_account_token_secret() -> Result<()> {
-    let cluster = Cluster::start().agents(0).await?;
+    let cluster = Cluster::shared();
+    let namespace = cluster.namespace();
     let secrets: Api<Secret> = Api::default_namespaced(cluster.client());
     let secret = |name: &str| {
         format!(
@@ -183,7 +174,10 @@ type: kubernetes.io/service-account-token
         Ok(data)
     })
     .await?;
-    ensure!(data["namespace"].0 == b"default" && data["ca.crt"].0.starts_with(b"-----BEGIN CERTIFICATE"));
+    ensure!(
+        data["namespace"].0 == namespace.as_bytes()
+            && data["ca.crt"].0.starts_with(b"-----BEGIN CERTIFICATE")
+    );
     let token = String::from_utf8(data["token"].0.clone())?;
     let review =
         json!({"apiVersion": "authentication.k8s.io/v1", "kind": "TokenReview", "spec": {"token": token}});
@@ -194,7 +188,7 @@ type: kubernetes.io/service-account-token
         Ok(cluster.client().request::<Value>(request).await?["status"].clone())
     };
     let status = ask().await?;
-    ensure!(status["user"]["username"] == "system:serviceaccount:default:deployer", "{status}");
+    ensure!(status["user"]["username"] == format!("system:serviceaccount:{namespace}:deployer"), "{status}");
     secrets.delete("first", &DeleteParams::default()).await?;
     eventually("the token to be rejected", || async {
         let status = ask().await?;
@@ -210,11 +204,10 @@ type: kubernetes.io/service-account-token
         Ok(())
     })
     .await?;
-    cluster.stop().await;
     Ok(())
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn flagz_reports_always_allow() -> Result<()> {
     // `coracle up` has no flag for the authorization mode.
     let patch = json!({"kind": "ClusterConfiguration", "apiServer": {"extraArgs": {"authorization-mode": "AlwaysAllow"}}});
@@ -223,20 +216,19 @@ async fn flagz_reports_always_allow() -> Result<()> {
     let cluster = builder.omit("--servers").omit("--agents").await?;
     let flags = cluster.client().request_text(Request::get("/flagz").body(Vec::new())?).await?;
     ensure!(flags.contains("authorization-mode=[AlwaysAllow]"), "{flags}");
-    cluster.stop().await;
     Ok(())
 }
 
 /// The fabric8 Java client needs both.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn kubeconfig_has_a_sec1_key_and_a_namespace() -> Result<()> {
-    let cluster = Cluster::start().agents(0).await?;
-    let config = serde_json::to_value(kube::config::Kubeconfig::read_from(cluster.kubeconfig())?)?;
+    let cluster = Cluster::shared();
+    let config =
+        serde_json::to_value(kube::config::Kubeconfig::read_from(cluster.data_dir().join("kubeconfig"))?)?;
     ensure!(config["contexts"][0]["context"]["namespace"] == "default");
 
     let key = config["users"][0]["user"]["client-key-data"].as_str().context("no key")?;
     let key = coracle_api::encoding::decode_base64(key)?;
     ensure!(key.starts_with(b"-----BEGIN EC PRIVATE KEY-----"));
-    cluster.stop().await;
     Ok(())
 }

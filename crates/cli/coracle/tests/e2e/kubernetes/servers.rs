@@ -35,7 +35,7 @@ async fn servers_in_endpoints(client: &Client, expected: usize) -> Result<()> {
     .await
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn writes_are_visible_on_all_servers() -> Result<()> {
     let mut cluster = Cluster::start().separate().servers(3).agents(0).await?;
     let maps = |n: usize| Api::<ConfigMap>::default_namespaced(cluster.client_of(n));
@@ -76,11 +76,10 @@ async fn writes_are_visible_on_all_servers() -> Result<()> {
     Api::<ConfigMap>::default_namespaced(cluster.client_of(2))
         .create(&PostParams::default(), &map("after")?)
         .await?;
-    cluster.stop().await;
     Ok(())
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn servers_never_allocate_duplicate_addresses() -> Result<()> {
     let cluster = Cluster::start().servers(3).agents(0).await?;
     let services = |n: usize| Api::<Service>::default_namespaced(cluster.client_of(n));
@@ -110,11 +109,10 @@ async fn servers_never_allocate_duplicate_addresses() -> Result<()> {
         Ok(())
     })
     .await?;
-    cluster.stop().await;
     Ok(())
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn a_custom_resource_is_served_by_every_server() -> Result<()> {
     let cluster = Cluster::start().servers(3).agents(0).await?;
     let definition: CustomResourceDefinition = serde_json::from_value(json!({
@@ -149,11 +147,10 @@ async fn a_custom_resource_is_served_by_every_server() -> Result<()> {
         })
         .await?;
     }
-    cluster.stop().await;
     Ok(())
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn in_process_servers_restart() -> Result<()> {
     let dir = tempfile::tempdir()?;
     let data = dir.path().join("data");
@@ -167,6 +164,5 @@ async fn in_process_servers_restart() -> Result<()> {
     for n in 0..3 {
         Api::<ConfigMap>::default_namespaced(cluster.client_of(n)).get("kept").await?;
     }
-    cluster.stop().await;
     Ok(())
 }

@@ -70,7 +70,7 @@ async fn stored_versions(cluster: &Cluster) -> Result<Value> {
     Ok(definition["status"]["storedVersions"].take())
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn rewrites_custom_resources_and_updates_stored_versions() -> Result<()> {
     let cluster = Cluster::start().agents(0).etcd_api().await?;
     define(&cluster, "v1").await?;
@@ -95,11 +95,10 @@ async fn rewrites_custom_resources_and_updates_stored_versions() -> Result<()> {
     ensure!(start_migration(&cluster, "Example", "waves").await.is_err());
     start_migration(&cluster, "", "namespaces").await?;
     outcome(&cluster, "namespaces", "Succeeded").await?;
-    cluster.stop().await;
     Ok(())
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn fails_if_the_resource_is_unknown_or_a_rewrite_is_denied() -> Result<()> {
     let cluster = Cluster::start().agents(0).await?;
     define(&cluster, "v1").await?;
@@ -125,6 +124,5 @@ spec: {policyName: frozen, validationActions: [Deny]}";
     start_migration(&cluster, "example.com", "waves").await?;
     cluster.controls().advance_clock(Duration::from_secs(61)).await?;
     ensure!(outcome(&cluster, "waves", "Failed").await?.contains("does not exist"));
-    cluster.stop().await;
     Ok(())
 }

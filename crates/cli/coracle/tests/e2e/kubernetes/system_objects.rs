@@ -7,7 +7,7 @@ use serde_json::Value;
 
 use crate::harness::Cluster;
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn recreates_system_objects() -> Result<()> {
     let cluster = Cluster::start().agents(1).await?;
     let client = cluster.client();
@@ -44,6 +44,5 @@ async fn recreates_system_objects() -> Result<()> {
         })
         .await?;
     }
-    cluster.stop().await;
     Ok(())
 }

@@ -80,7 +80,7 @@ async fn gateway(cluster: &Cluster) -> Result<SocketAddr> {
     .await
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn hosts_and_certificates_stay_with_the_first_namespace() -> Result<()> {
     let cluster = Cluster::start().free_gateway_ports().await?;
     set_up(&cluster).await?;
@@ -107,11 +107,10 @@ async fn hosts_and_certificates_stay_with_the_first_namespace() -> Result<()> {
     eventually("the shared certificate", || async { Ok(secrets("a").get("shop.test").await?) }).await?;
     annotate(json!({"gateway.coracle.dev/domain-namespaces": "shop.test=b"})).await?;
     wait_for_owner(gateway, "shop.test", Some("b")).await?;
-    cluster.stop().await;
     Ok(())
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn services_cannot_take_the_gateways_port() -> Result<()> {
     let port = TcpListener::bind("0.0.0.0:0")?.local_addr()?.port();
     let cluster =
@@ -127,6 +126,5 @@ async fn services_cannot_take_the_gateways_port() -> Result<()> {
     wait_for_event(&cluster, "reserved for the gateway").await?;
     cluster.apply(&ingress("b", "shop.test", "/")).await?;
     wait_for_owner(gateway(&cluster).await?, "shop.test", Some("b")).await?;
-    cluster.stop().await;
     Ok(())
 }

@@ -10,9 +10,9 @@ use crate::harness::Cluster;
 const HARBORS: &str = "
 apiVersion: apiextensions.k8s.io/v1
 kind: CustomResourceDefinition
-metadata: {name: harbors.example.com}
+metadata: {name: harbors.GROUP}
 spec:
-  group: example.com
+  group: GROUP
   scope: Namespaced
   names: {plural: harbors, kind: Harbor}
   versions:
@@ -37,11 +37,12 @@ async fn get(cluster: &Cluster, path: &str) -> Result<Value> {
     Ok(cluster.client().request(Request::get(path).body(Vec::new())?).await?)
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn rule_over_the_cost_limit_stops_validation() -> Result<()> {
-    let cluster = Cluster::start().agents(0).await?;
-    cluster.apply(HARBORS).await?;
-    let object = json!({"apiVersion": "example.com/v1", "kind": "Harbor", "metadata": {"name": "c"},
+    let cluster = Cluster::shared();
+    let group = cluster.unique_host("test");
+    cluster.apply(&HARBORS.replace("GROUP", &group)).await?;
+    let object = json!({"apiVersion": format!("{group}/v1"), "kind": "Harbor", "metadata": {"name": "c"},
         "spec": {"depths": vec![12; 880]}});
     let message = eventually("the rules to run", || async {
         let message = format!("{:#}", cluster.apply(&object.to_string()).await.err().context("accepted")?);
@@ -52,14 +53,14 @@ async fn rule_over_the_cost_limit_stops_validation() -> Result<()> {
         Ok(message)
     });
     ensure!(!message.await?.contains("later rule"));
-    cluster.stop().await;
     Ok(())
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn admission_precedes_the_resource_version_check() -> Result<()> {
-    let cluster = Cluster::start().agents(0).await?;
-    for (namespace, expected) in [("missing", "not found"), ("default", "resourceVersion should not be set")]
+    let cluster = Cluster::shared();
+    for (namespace, expected) in
+        [("missing", "not found"), (cluster.namespace(), "resourceVersion should not be set")]
     {
         let body = json!({"metadata": {"name": "c", "resourceVersion": "1"}}).to_string().into_bytes();
         let request = Request::post(format!("/api/v1/namespaces/{namespace}/configmaps"));
@@ -67,18 +68,17 @@ async fn admission_precedes_the_resource_version_check() -> Result<()> {
         let error = cluster.client().request::<Value>(request).await.err().context("accepted")?;
         ensure!(error.to_string().contains(expected), "{error}");
     }
-    cluster.stop().await;
     Ok(())
 }
 
 const POLICY: &str = "
 apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicy
-metadata: {name: p}
+metadata: {name: GROUP}
 spec:
-  paramKind: {apiVersion: example.com/v1, kind: Harbor}
+  paramKind: {apiVersion: GROUP/v1, kind: Harbor}
   matchConstraints:
-    resourceRules: [{apiGroups: [example.com], apiVersions: [v1], resources: [harbors], operations: [CREATE]}]
+    resourceRules: [{apiGroups: [GROUP], apiVersions: [v1], resources: [harbors], operations: [CREATE]}]
   validations:
   - expression: object.spec.berths > params.spec.berths && has(object.metadata.labels)
   - expression: object.spec.berths + 0.5 < 4.0
@@ -86,14 +86,19 @@ spec:
   - expression: object.spec.berths in params.spec.sizes
 ";
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn policies_are_type_checked_against_custom_resources() -> Result<()> {
-    let cluster = Cluster::start().agents(0).await?;
-    cluster.apply(HARBORS).await?;
-    cluster.apply(POLICY).await?;
+    let cluster = Cluster::shared();
+    let group = cluster.unique_host("test");
+    cluster.apply(&HARBORS.replace("GROUP", &group)).await?;
+    // Without a binding, the policy affects no request.
+    cluster.apply(&POLICY.replace("GROUP", &group)).await?;
     let checked = eventually("type checking", || async {
-        let policy =
-            get(&cluster, "/apis/admissionregistration.k8s.io/v1/validatingadmissionpolicies/p").await?;
+        let policy = get(
+            &cluster,
+            &format!("/apis/admissionregistration.k8s.io/v1/validatingadmissionpolicies/{group}"),
+        )
+        .await?;
         policy["status"].get("typeChecking").cloned().context("not checked")
     });
     let checked = checked.await?;
@@ -106,9 +111,8 @@ async fn policies_are_type_checked_against_custom_resources() -> Result<()> {
     ensure!(warnings.len() == expected.len(), "{checked}");
     for (warning, expected) in warnings.iter().zip(expected) {
         let text = warning["warning"].as_str().unwrap_or_default();
-        ensure!(text.starts_with("example.com/v1, Kind=Harbor: ") && text.contains(expected), "{text}");
+        ensure!(text.starts_with(&format!("{group}/v1, Kind=Harbor: ")) && text.contains(expected), "{text}");
     }
-    cluster.stop().await;
     Ok(())
 }
 
@@ -127,7 +131,7 @@ spec:
   rules: [{subjects: [{kind: User, user: {name: ann}}], nonResourceRules: [{verbs: ['*'], nonResourceURLs: ['*']}]}]
 ";
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn responses_and_metrics_show_flow_classification() -> Result<()> {
     let cluster = Cluster::start().agents(0).await?;
     cluster.apply(FLOW).await?;
@@ -158,7 +162,6 @@ async fn responses_and_metrics_show_flow_classification() -> Result<()> {
         metrics.contains("\napiserver_flowcontrol_nominal_limit_seats{priority_level=\"mine\"} "),
         "{metrics}"
     );
-    cluster.stop().await;
     Ok(())
 }
 
@@ -172,25 +175,27 @@ spec:
 ---
 apiVersion: v1
 kind: PersistentVolume
-metadata: {name: v}
+metadata: {name: VOLUME}
 spec:
   {capacity: {storage: 1Gi}, accessModes: [ReadWriteOnce], csi: {driver: d, volumeHandle: h},
    volumeAttributesClassName: gold}
 ";
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn quota_counts_a_claim_for_its_current_attributes_class() -> Result<()> {
-    let cluster = Cluster::start().agents(0).await?;
+    let cluster = Cluster::shared();
+    let namespace = cluster.namespace();
     let claim = |class: &str| {
         let spec = json!({"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}},
             "storageClassName": "", "volumeAttributesClassName": class});
         json!({"apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": {"name": "c"}, "spec": spec})
             .to_string()
     };
-    cluster.apply(GOLD).await?;
+    cluster.apply(&GOLD.replace("VOLUME", &cluster.unique_name("gold"))).await?;
     cluster.apply(&claim("gold")).await?;
     eventually("the claim to be bound", || async {
-        let claim = get(&cluster, "/api/v1/namespaces/default/persistentvolumeclaims/c").await?;
+        let claim =
+            get(&cluster, &format!("/api/v1/namespaces/{namespace}/persistentvolumeclaims/c")).await?;
         ensure!(claim["status"]["currentVolumeAttributesClassName"] == "gold", "{claim}");
         Ok(())
     })
@@ -198,11 +203,10 @@ async fn quota_counts_a_claim_for_its_current_attributes_class() -> Result<()> {
     // No driver modifies the volume, so it keeps its class.
     cluster.apply(&claim("silver")).await?;
     eventually("the quota to count the claim", || async {
-        let quota = get(&cluster, "/api/v1/namespaces/default/resourcequotas/gold").await?;
+        let quota = get(&cluster, &format!("/api/v1/namespaces/{namespace}/resourcequotas/gold")).await?;
         ensure!(quota["status"]["used"]["persistentvolumeclaims"] == "1", "{quota}");
         Ok(())
     })
     .await?;
-    cluster.stop().await;
     Ok(())
 }

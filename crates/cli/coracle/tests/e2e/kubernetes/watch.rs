@@ -14,9 +14,9 @@ fn map(name: &str, label: &str) -> ConfigMap {
         .unwrap_or_default()
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn a_watch_from_a_version_misses_and_repeats_nothing() -> Result<()> {
-    let cluster = Cluster::start().agents(0).await?;
+    let cluster = Cluster::shared();
     let api: Api<ConfigMap> = Api::default_namespaced(cluster.client());
     let start = api
         .create(&PostParams::default(), &map("a", "x"))
@@ -41,13 +41,12 @@ async fn a_watch_from_a_version_misses_and_repeats_nothing() -> Result<()> {
     }
     let expected: Vec<String> = (0..50).map(|i| i.to_string()).collect();
     ensure!(seen == expected, "{seen:?}");
-    cluster.stop().await;
     Ok(())
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn selector_transitions_emit_added_and_deleted() -> Result<()> {
-    let cluster = Cluster::start().agents(0).await?;
+    let cluster = Cluster::shared();
     let api: Api<ConfigMap> = Api::default_namespaced(cluster.client());
     let start = api
         .create(&PostParams::default(), &map("a", "x"))
@@ -72,13 +71,12 @@ async fn selector_transitions_emit_added_and_deleted() -> Result<()> {
         });
     }
     ensure!(kinds == ["added", "deleted", "added"], "{kinds:?}");
-    cluster.stop().await;
     Ok(())
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn a_streamed_list_ends_with_its_bookmark() -> Result<()> {
-    let cluster = Cluster::start().agents(0).await?;
+    let cluster = Cluster::shared();
     let api: Api<ConfigMap> = Api::default_namespaced(cluster.client());
     for i in 0..5 {
         api.create(&PostParams::default(), &map(&format!("m{i}"), "s")).await?;
@@ -86,13 +84,12 @@ async fn a_streamed_list_ends_with_its_bookmark() -> Result<()> {
     let config = watcher::Config::default().labels("l=s").streaming_lists();
     let found: Vec<ConfigMap> = watcher(api, config).applied_objects().take(5).try_collect().await?;
     ensure!(found.len() == 5);
-    cluster.stop().await;
     Ok(())
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn paginated_list_is_consistent() -> Result<()> {
-    let cluster = Cluster::start().agents(0).await?;
+    let cluster = Cluster::shared();
     let api: Api<ConfigMap> = Api::default_namespaced(cluster.client());
     for i in 0..25 {
         api.create(&PostParams::default(), &map(&format!("m{i:02}"), "p")).await?;
@@ -109,13 +106,12 @@ async fn paginated_list_is_consistent() -> Result<()> {
     }
     let expected: Vec<String> = (0..25).map(|i| format!("m{i:02}")).collect();
     ensure!(names == expected, "{names:?}");
-    cluster.stop().await;
     Ok(())
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn a_stale_write_conflicts_and_changes_nothing() -> Result<()> {
-    let cluster = Cluster::start().agents(0).await?;
+    let cluster = Cluster::shared();
     let api: Api<ConfigMap> = Api::default_namespaced(cluster.client());
     let old = api.create(&PostParams::default(), &map("a", "x")).await?;
     api.patch("a", &PatchParams::default(), &Patch::Merge(json!({"data": {"k": "new"}}))).await?;
@@ -125,12 +121,11 @@ async fn a_stale_write_conflicts_and_changes_nothing() -> Result<()> {
         "{refused:?}"
     );
     ensure!(api.get("a").await?.data.unwrap_or_default()["k"] == "new");
-    cluster.stop().await;
     Ok(())
 }
 
 /// A controller manager with a few hundred CustomResourceDefinitions has this many watches.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn a_remote_client_has_more_watches_than_a_connection_has_streams() -> Result<()> {
     let cluster = Cluster::start().agents(0).await?;
     let client = coracle_client::remote(&cluster.kubeconfig(), "test").await?;
@@ -145,6 +140,5 @@ async fn a_remote_client_has_more_watches_than_a_connection_has_streams() -> Res
         let event = watch.try_next().await?;
         ensure!(matches!(event, Some(WatchEvent::Added(_))), "{event:?}");
     }
-    cluster.stop().await;
     Ok(())
 }

@@ -2,12 +2,12 @@
 
 use std::fs;
 
-use crate::harness::{Cluster, GUEST_P2, GUEST_P3, failure, guide, output, typed_module};
+use crate::harness::{Cluster, GUEST_P2, GUEST_P3, expect_exit, guide, typed_module};
 
 const CORE_MODULE: &[u8] = include_bytes!("../../../../../runtime/host-interfaces/tests/guest/guest-p1.wasm");
 const MANIFEST: &str = r#"
 spin_manifest_version = 2
-application = { name = "shop" }
+application = { name = "bazaar" }
 variables = { greeting = { required = true }, unused = { default = "hidden" } }
 
 [trigger]
@@ -55,7 +55,7 @@ const EXCHANGES: &[(&str, &str)] = &[
     ("/.well-known/spin/health", "OK"),
     ("/sync/7/a/b?header,spin-path-info", "/a/b"),
     ("/sync/7/a/b?header,spin-path-match-id", "7"),
-    ("/async/a?header,spin-full-url", "http://shop.localhost"),
+    ("/async/a?header,spin-full-url", "http://bazaar.localhost"),
     ("/sync/1/?variable,message", "hello world"),
     ("/async/?variable,message", "hello"),
     ("/async/?variable,unused", "error: Error::Undefined"),
@@ -89,7 +89,7 @@ const EXCHANGES: &[(&str, &str)] = &[
 
 #[test]
 fn components_get_what_the_manifest_grants() {
-    let Some(machine) = Cluster::local(&[], &[]) else { return };
+    let Some(machine) = Cluster::shared_with_tools() else { return };
     fs::create_dir(machine.path("assets")).unwrap();
     for (name, content) in [
         ("spin.toml", MANIFEST.as_bytes()),
@@ -112,18 +112,17 @@ fn components_get_what_the_manifest_grants() {
     assert_eq!(machine.sh(&format!("curl -s -w '%{{http_code}}' {url}/private")), "404");
     let forged = format!("curl -s -H 'spin-path-match-id: 1' '{url}/async/?header,spin-path-match-id'");
     assert_eq!(machine.sh(&forged), "none");
-    let log = machine.sh("kubectl logs -l app.kubernetes.io/name=shop --tail 100");
+    let log = machine.sh("kubectl logs -l app.kubernetes.io/name=bazaar --tail 100");
     for expected in
         ["add \"http://127.0.0.1:8080\" to", "fermyon:spin/llm@2.0.0#infer, which Coracle does not"]
     {
         assert!(log.contains(expected), "{log}");
     }
-    let data = machine.path("data");
-    let path = |name| machine.path(name).display().to_string();
+    let failure = |script: &str| expect_exit(1, &mut machine.script(script)).1;
     let details: serde_json::Value =
-        serde_json::from_str(&output(&data, &["image", "inspect", &path("p3.wasm")])).unwrap();
+        serde_json::from_str(&machine.sh("coracle image inspect p3.wasm")).unwrap();
     assert_eq!(details["unimplementedImports"], serde_json::json!(["fermyon:spin/llm@2.0.0"]));
-    let message = failure(&data, &["deploy", &path("spin.toml"), "--name", "unset"]);
+    let message = failure("coracle deploy spin.toml --name unset");
     assert!(message.contains("greeting"), "{message}");
 
     // The interfaces of Spin's `static-fileserver` and `redirect` templates.
@@ -135,7 +134,7 @@ fn components_get_what_the_manifest_grants() {
     ] {
         assert_eq!(machine.sh(&format!("curl -s {options} '{url}{path}'")), expected);
     }
-    let message = failure(&data, &["deploy", &path("redirect.wasm")]);
+    let message = failure("coracle deploy redirect.wasm");
     assert!(message.contains("deploy the module with a spin.toml"), "{message}");
 }
 

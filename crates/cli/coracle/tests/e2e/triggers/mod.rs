@@ -5,7 +5,7 @@ use std::net::Ipv4Addr;
 
 use coracle_test_support::{Mosquitto, tool};
 
-use crate::harness::{Cluster, GUEST_P2, WITH_WORKERS, guide, typed_module};
+use crate::harness::{Cluster, GUEST_P2, guide, typed_module};
 
 const GUIDE: &str = include_str!("../../../../../../docs/guides/applications/triggers.md");
 /// An HTTP component, which follows one that has no HTTP handler.
@@ -60,7 +60,7 @@ async fn message_that_always_traps_is_set_aside_and_reported() {
     let Some(mut broker) = tool("mosquitto_pub").and_then(|_| Mosquitto::new(dir.path())) else { return };
     broker.address.set_ip(Ipv4Addr::LOCALHOST.into());
     let port = broker.address.port();
-    let Some(machine) = Cluster::local(&[&format!("--expose-host-ports={port}"), WITH_WORKERS], &[]) else {
+    let Some(machine) = Cluster::local(&[&format!("--expose-host-ports={port}")], &[]) else {
         return;
     };
     broker.start("allow_anonymous true").await;
@@ -152,7 +152,7 @@ async fn cron_trigger_runs_once_for_the_application_or_for_each_node() {
 
 #[tokio::test]
 async fn release_fails_only_if_its_handlers_fail() {
-    let Some(machine) = Cluster::local(&[], &[]) else { return };
+    let Some(machine) = Cluster::shared_with_tools() else { return };
     let working = include_str!("handler.wat");
     let trapping = working.replace("(call $print (i32.const 32) (i32.const 5))", "unreachable");
     for (name, handler, schedule, expected) in [
