@@ -1,8 +1,13 @@
 //! Calls the applications API with curl and an access token, as its users do.
 
+use coracle_api::encoding::decode_base64;
+use kube::config::Kubeconfig;
 use serde_json::Value;
 
 use super::Cluster;
+
+/// The CA certificate in the home directory. An ephemeral cluster has it only in its kubeconfig.
+const CA_FILE: &str = "cluster-ca.crt";
 
 /// A client with a token.
 pub(crate) struct Rest<'a> {
@@ -13,6 +18,10 @@ pub(crate) struct Rest<'a> {
 impl Cluster {
     /// Creates a token with these arguments of `coracle admin token create`.
     pub(crate) fn rest(&self, arguments: &str) -> Rest<'_> {
+        let server = Kubeconfig::read_from(self.kubeconfig()).unwrap().clusters.remove(0).cluster.unwrap();
+        let ca_pem = decode_base64(&server.certificate_authority_data.unwrap()).unwrap();
+        std::fs::write(self.path(CA_FILE), ca_pem).unwrap();
+
         Rest { cluster: self, token: self.sh(&format!("coracle admin token create {arguments}")) }
     }
 }
@@ -26,8 +35,8 @@ impl Rest<'_> {
             false => format!("/coracle/v1/namespaces/{}/", self.cluster.namespace()),
         };
         format!(
-            "curl -sS -g --cacert {}/pki/ca.crt -H 'Authorization: Bearer {}' -X {method} {flags} '{}{prefix}{path}'",
-            self.cluster.data_dir().display(),
+            "curl -sS -g --cacert {} -H 'Authorization: Bearer {}' -X {method} {flags} '{}{prefix}{path}'",
+            self.cluster.path(CA_FILE).display(),
             self.token,
             self.cluster.url(),
         )
