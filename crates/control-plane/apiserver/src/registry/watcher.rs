@@ -12,6 +12,7 @@ use bytes::{Bytes, BytesMut};
 use coracle_api::QUIET_WATCH_TIMEOUT_S;
 use coracle_api::status::Status;
 use coracle_metrics::Counter;
+use futures::StreamExt as _;
 use futures::future::OptionFuture;
 use futures::stream::{self, BoxStream};
 use serde_json::{Value, json};
@@ -184,12 +185,13 @@ impl Watch {
         self.failure = Some(Box::new(status));
     }
 
-    /// Runs the watch as the returned stream is polled.
+    /// Runs the watch as the returned stream is polled. The stream may be polled again after it has ended.
     pub(crate) fn into_frames(self: Box<Self>, encoder: impl FrameEncoder + 'static) -> Frames {
-        Box::pin(stream::unfold((self, encoder), |(mut watch, mut encoder)| async move {
+        let frames = stream::unfold((self, encoder), |(mut watch, mut encoder)| async move {
             let frame = watch.next(&mut encoder).await?;
             Some((frame, (watch, encoder)))
-        }))
+        });
+        Box::pin(frames.fuse())
     }
 
     /// Returns the next frame, batched with any others that are ready, to save per-write overhead.

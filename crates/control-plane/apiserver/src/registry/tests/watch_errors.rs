@@ -36,6 +36,8 @@ async fn nothing_follows_an_error_event() {
     }
     let reply = registry.handle(&call(Method::GET, &format!("{MAPS}?watch=true"), &Value::Null)).await;
     let Payload::Watch(watch) = reply.unwrap().payload else { panic!("expected a watch") };
-    let frames: Vec<Bytes> = watch.into_frames(FailingEncoder).collect().await;
+    let mut stream = watch.into_frames(FailingEncoder);
+    let frames: Vec<Bytes> = stream.by_ref().collect().await;
+    assert_eq!(stream.next().await, None, "an ended watch can be polled again");
     assert_eq!(frames.concat(), b"ERROR");
 }
