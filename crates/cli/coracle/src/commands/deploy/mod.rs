@@ -89,7 +89,10 @@ async fn print_app(plan: &Plan, output: Output) -> Result<()> {
     plan.formation()?.complete(&mut change, &AppSpec::default());
     let mut app = App { spec: change.apply(&AppSpec::default())?, ..App::default() };
     app.metadata.name = Some(id.name().to_owned());
-    app.metadata.namespace = Some(id.namespace().to_owned());
+    // Otherwise, kubectl chooses the namespace. The name of an uploaded image contains it.
+    if plan.namespace.is_some() || plan.source.image().is_none() {
+        app.metadata.namespace = Some(id.namespace().to_owned());
+    }
     app.spec.template.image = match plan.source.image() {
         Some(image) => image.to_owned(),
         None => {

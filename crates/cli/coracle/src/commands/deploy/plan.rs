@@ -30,7 +30,7 @@ pub(super) struct Plan {
     pub(super) origin: Origin,
     /// The name that the user chose.
     pub(super) name: Option<String>,
-    namespace: Option<String>,
+    pub(super) namespace: Option<String>,
 }
 
 pub(super) struct Preview {
