@@ -69,11 +69,12 @@ pub const FUNCTIONS: [(&str, &str); 64] = [
     ("coracle_math.montgomery_multiply", "i32 i32 i32 i32 i32 i64 i32"),
 ];
 
-/// Declares, in the WebAssembly text format, the imports whose names match a predicate.
-pub fn imports(is_wanted: impl Fn(&str) -> bool) -> String {
+/// Declares, in the WebAssembly text format, every function of [`FUNCTIONS`].
+#[must_use]
+pub fn imports() -> String {
     let import = |(name, parameters): (&str, &str)| {
         let (module, function) = name.split_once('.').unwrap_or(("wasi_snapshot_preview1", name));
         format!(r#"(import "{module}" "{function}" (func ${name} (param {parameters}) (result i32)))"#)
     };
-    FUNCTIONS.into_iter().filter(|(name, _)| is_wanted(name)).map(import).collect()
+    FUNCTIONS.into_iter().map(import).collect()
 }

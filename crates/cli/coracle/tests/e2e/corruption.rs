@@ -159,7 +159,8 @@ async fn device_repairs_every_emptied_file_at_once() -> Result<()> {
     }
     let agent = agent_recovers(&appliance).await?;
     let is_reported = |events: &Value| {
-        let files = ["edge/VERSION", "client.key", "index.json", "routing.json", "tunnel.port", "pod.json"];
+        let files =
+            ["coracle/VERSION", "client.key", "index.json", "routing.json", "tunnel.port", "pod.json"];
         files.iter().all(|file| events.to_string().contains(&format!("{file} is corrupt")))
     };
     appliance.cluster.until_object("/api/v1/events?fieldSelector=reason=CorruptFile", is_reported).await?;

@@ -530,7 +530,7 @@ fn call_sequence(data: &[u8]) -> String {
 
 /// A module that runs the Nth sequence if it has N arguments, and sleeps if it has none.
 fn module_of(sequences: &[String]) -> Vec<u8> {
-    let imports = imports(|_| true);
+    let imports = imports();
     let functions: String =
         sequences.iter().enumerate().map(|(index, body)| format!("(func $f{index} {body})")).collect();
     let names: String = (0..sequences.len()).map(|index| format!("$f{index} ")).collect();
@@ -554,7 +554,7 @@ fn module_of(sequences: &[String]) -> Vec<u8> {
 /// Valid modules that call WASI with arbitrary arguments.
 #[test]
 fn module() {
-    let imports = wat::parse_str(format!("(module {})", imports(|_| true))).unwrap();
+    let imports = wat::parse_str(format!("(module {})", imports())).unwrap();
     let exports = r#"(module (func (export "_start")) (memory (export "memory") 1))"#;
     let exports = wat::parse_str(exports).unwrap();
     // The generated module depends only on these bytes.

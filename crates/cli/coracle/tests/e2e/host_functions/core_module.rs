@@ -51,9 +51,5 @@ pub(super) fn generate(time: Duration) -> Result<Vec<u8>> {
             arguments.concat(),
         )
     };
-    Ok(wat::parse_str(format!(
-        "(module {} {FIXED} {})",
-        imports(|_| true),
-        FUNCTIONS.map(entry_point).concat()
-    ))?)
+    Ok(wat::parse_str(format!("(module {} {FIXED} {})", imports(), FUNCTIONS.map(entry_point).concat()))?)
 }

@@ -101,7 +101,7 @@ spec: {ports: [{name: http, port: 80}]}
 apiVersion: v1
 kind: Service
 metadata: {name: alias}
-spec: {type: ExternalName, externalName: web.DOMAIN}
+spec: {type: ExternalName, externalName: web.ZONE}
 ";
 
 #[tokio::test]
@@ -109,25 +109,24 @@ async fn dig_and_nslookup_get_the_records_of_services() -> Result<()> {
     let cluster = Cluster::shared();
     let namespace = cluster.namespace();
     let domain = format!("{namespace}.svc.cluster.local");
-    cluster.apply(&NAMED.replace("DOMAIN", &domain)).await?;
+    cluster.apply(&NAMED.replace("ZONE", &domain)).await?;
     let web = cluster.until_object(&format!("/api/v1/namespaces/{namespace}/services/web"), |_| true).await?;
     let address = web["spec"]["clusterIP"].as_str().context("no cluster IP")?;
-    let fill = |text: &str| {
-        text.replace("WEB", "web.DOMAIN").replace("DOMAIN", &domain).replace("CLUSTER_IP", address)
-    };
+    let fill =
+        |text: &str| text.replace("WEB", "web.ZONE").replace("ZONE", &domain).replace("CLUSTER_IP", address);
 
     let script = "until nslookup alias > /dev/null; do sleep 0.05; done
         dig +notcp +noall +answer +search web A | tr -s '\\t' ' ' | cut -d' ' -f1,3-
         dig +tcp +short +search _http._tcp.web SRV | cut -d' ' -f3-
         dig +short -x CLUSTER_IP
-        dig +short alias.DOMAIN CNAME
-        dig none.DOMAIN | grep -o 'status: [A-Z]*'
+        dig +short alias.ZONE CNAME
+        dig none.ZONE | grep -o 'status: [A-Z]*'
         nslookup alias | tail -n 3
-        nslookup none.DOMAIN. | tail -n 1";
+        nslookup none.ZONE. | tail -n 1";
     create(&cluster, "asker", json!({}), shell(&fill(script))).await?;
     let expected = "WEB. IN A CLUSTER_IP\n80 WEB.\nWEB.\nWEB.\nstatus: NXDOMAIN\n\
-        alias.DOMAIN\tcanonical name = WEB.\nName:\tWEB\nAddress: CLUSTER_IP\n\
-        ** server can't find none.DOMAIN.: NXDOMAIN\n";
+        alias.ZONE\tcanonical name = WEB.\nName:\tWEB\nAddress: CLUSTER_IP\n\
+        ** server can't find none.ZONE.: NXDOMAIN\n";
     assert_eq!(output(&cluster, "asker").await?, fill(expected));
     Ok(())
 }
