@@ -237,6 +237,7 @@ impl Package {
 mod tests {
     use super::*;
 
+    // Threat model: Uploads in flight
     #[test]
     fn one_namespace_cannot_take_all_upload_memory() {
         let uploads = Uploads { memory: Quota::new(200), ..Uploads::new() };

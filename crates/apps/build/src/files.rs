@@ -162,6 +162,7 @@ pub(crate) fn remove_dir(dir: &Path) -> Result<()> {
 mod tests {
     use super::*;
 
+    // Threat model: Packaged secrets
     #[test]
     fn sensitive_files_must_be_listed() {
         let dir = tempfile::tempdir().unwrap();

@@ -174,6 +174,7 @@ mod tests {
 
     use super::*;
 
+    // Threat model: Remote compilation
     #[tokio::test]
     async fn accepts_only_code_signed_by_cluster() {
         let own = Pki::load_or_create(None).unwrap();

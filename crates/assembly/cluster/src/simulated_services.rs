@@ -178,6 +178,7 @@ mod tests {
         Some(ports.into_iter().map(|(port, _)| port).collect())
     }
 
+    // Threat model: Simulated containers
     #[test]
     fn skips_only_ports_without_a_real_backend() {
         let simulated = json!({"name": "simulated"});

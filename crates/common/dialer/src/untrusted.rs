@@ -58,6 +58,7 @@ fn forbidden_reason_v6(v6: Ipv6Addr) -> Option<&'static str> {
 mod tests {
     use super::*;
 
+    // Threat model: Service proxy
     #[tokio::test]
     async fn rejects_every_spelling_of_loopback() {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();

@@ -375,6 +375,7 @@ mod tests {
         assert!(pool.used() == 0 && pool.0.ledger.lock().clients.is_empty());
     }
 
+    // Threat model: HTTP/2 floods
     #[test]
     fn more_connections_do_not_get_more_allowances() {
         let pool = pool();

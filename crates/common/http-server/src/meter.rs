@@ -117,6 +117,7 @@ mod tests {
         bytes
     }
 
+    // Threat model: HTTP/2 floods
     #[test]
     fn counts_a_header_block_until_its_last_byte() {
         for read_bytes in [1, 7, 4096] {

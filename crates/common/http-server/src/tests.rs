@@ -102,6 +102,7 @@ async fn grpc_calls_end_at_their_deadline() {
     assert!(get(&sender, "/").await.unwrap().headers().get("grpc-status").is_none());
 }
 
+// Threat model: HTTP/2 floods
 #[tokio::test]
 async fn refuses_streams_of_a_client_with_large_pending_requests() {
     let pool = pool();
@@ -122,6 +123,7 @@ async fn refuses_streams_of_a_client_with_large_pending_requests() {
     assert!(get(&counted(&pool, 1, 1024).await, "/").await.is_ok());
 }
 
+// Threat model: Component buffers
 #[tokio::test]
 async fn closes_the_http1_connections_that_hold_the_most() {
     let limits = MemoryLimits { client_bytes: CLIENT_BYTES, ..MemoryLimits::COMPONENTS };
@@ -162,6 +164,7 @@ async fn closes_the_http1_connections_that_hold_the_most() {
     }
 }
 
+// Threat model: HTTP/2 floods
 #[tokio::test]
 async fn closes_a_connection_with_too_much_unread_response_data() {
     let pool = pool();
@@ -187,6 +190,7 @@ async fn closes_a_connection_with_too_much_unread_response_data() {
     assert_eq!(pool.used(), 0);
 }
 
+// Threat model: HTTP/2 floods
 #[tokio::test]
 async fn counts_unread_request_data() {
     let pool = pool();
@@ -202,6 +206,7 @@ async fn counts_unread_request_data() {
     tokio::time::timeout(TIMEOUT, noticed).await.unwrap();
 }
 
+// Threat model: HTTP/2 floods
 #[tokio::test]
 async fn closes_a_connection_with_too_many_unread_trailers() {
     let pool = pool();

@@ -58,6 +58,7 @@ requests_total{verb="GET",path="a\"\\\n"} 2
     assert_eq!(Exposition::of(&metrics).encode(), expected);
 }
 
+// Threat model: Metric series
 #[test]
 fn series_beyond_the_limit_share_an_overflow_series() {
     let bounded = Example::default();

@@ -127,6 +127,7 @@ mod tests {
             .unwrap()
     }
 
+    // Threat model: Device placement
     #[test]
     fn pods_need_a_named_toleration_and_a_served_namespace() {
         let blanket = Toleration { key: None, ..toleration() };
@@ -145,6 +146,7 @@ mod tests {
         assert_eq!(exclusion(&node, "c", false), Some(Exclusion::Namespace));
     }
 
+    // Threat model: Device addresses
     #[test]
     fn only_administrators_choose_the_address_of_a_device() {
         let addresses = |node: &Node| format!("{:?}", trusted_addresses(node, "InternalIP"));

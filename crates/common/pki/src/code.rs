@@ -56,6 +56,7 @@ impl CompiledCode<'_> {
 mod tests {
     use super::*;
 
+    // Threat model: Remote compilation
     #[test]
     fn signature_is_bound_to_module_target_code_and_cluster() {
         let pki = Pki::load_or_create(None).unwrap();

@@ -178,6 +178,7 @@ mod tests {
         }
     }
 
+    // Threat model: Node certificates
     #[test]
     fn an_expired_certificate_is_renewed_for_its_own_key_and_name_only() {
         let pki = Pki::load_or_create(None).unwrap();
@@ -210,6 +211,7 @@ mod tests {
         assert!(matches!(validate_renewal(pki.ca_pem(), &forged, &request), Err(Error::Refused(_))));
     }
 
+    // Threat model: Certificate requests
     #[test]
     fn csr_cannot_set_a_uid_or_second_common_name() {
         let pki = Pki::load_or_create(None).unwrap();
@@ -226,6 +228,7 @@ mod tests {
         assert!(matches!(pki.sign(&twice, Usage::Client, 60), Err(Error::Refused(_))));
     }
 
+    // Threat model: Certificate requests
     #[test]
     fn csr_cannot_hide_a_group_in_a_padded_object_identifier() {
         let pki = Pki::load_or_create(None).unwrap();
@@ -256,6 +259,7 @@ mod tests {
         }
     }
 
+    // Threat model: Certificate requests
     #[test]
     fn csr_cannot_hide_a_second_request_from_approval() {
         let pki = Pki::load_or_create(None).unwrap();

@@ -737,6 +737,7 @@ mod tests {
         assert_eq!(accepted, None);
     }
 
+    // Threat model: Joining
     #[tokio::test]
     async fn pins_ca_by_fingerprint() {
         let pki = Pki::load_or_create(None).unwrap();

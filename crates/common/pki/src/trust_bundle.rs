@@ -243,6 +243,7 @@ mod tests {
         assert!(of_client.replace("").is_err() && of_client.pem() == new.ca_pem());
     }
 
+    // Threat model: Node certificates
     #[test]
     fn tolerates_wrong_clocks_but_not_foreign_or_expired_certificates() {
         use std::time::{Duration, SystemTime};

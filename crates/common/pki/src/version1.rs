@@ -208,6 +208,7 @@ mod tests {
         )
     }
 
+    // Threat model: Forged credentials
     #[tokio::test]
     async fn version_1_client_certificates_are_fully_verified() {
         let root = ca("root", None);

@@ -175,6 +175,7 @@ pub(crate) fn value_bytes(value: &Value) -> usize {
 mod tests {
     use super::*;
 
+    // Threat model: Queued spans and exported logs; Telemetry
     #[test]
     fn flooding_resource_leaves_space_for_others() {
         let config = crate::config::tests::parse("*ENDPOINT=http://a").unwrap().traces.unwrap().export;

@@ -359,6 +359,7 @@ mod tests {
         assert_eq!((pod.used(Memory), first.peak(Memory), pod.peak(Memory)), (0, 60, 100));
     }
 
+    // Threat model: Instance slots, open files, and sockets; Noisy neighbors
     #[test]
     fn fair_children_leave_something_for_others() {
         let node = root(InstanceSlots, 1000);

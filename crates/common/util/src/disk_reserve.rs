@@ -127,6 +127,7 @@ mod tests {
         }
     }
 
+    // Threat model: Pod storage
     #[test]
     fn namespace_leaves_space_for_others() {
         for (capacity_mib, free_mib, inodes, used_mib, expected_mib) in [

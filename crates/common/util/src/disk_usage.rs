@@ -191,6 +191,7 @@ mod tests {
         chmod(&hidden, Mode::RWXU).unwrap();
     }
 
+    // Threat model: Deep directories
     #[test]
     fn scans_beyond_the_path_length_limit_up_to_a_bounded_depth() {
         let temp = tempfile::tempdir().unwrap();

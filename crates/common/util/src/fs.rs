@@ -131,6 +131,7 @@ pub fn copy_tree(from: &Path, to: &Path) -> io::Result<()> {
 mod tests {
     use super::*;
 
+    // Threat model: File system escapes
     #[test]
     fn access_is_not_granted_through_a_symlink() {
         let dir = tempfile::tempdir().unwrap();
@@ -141,6 +142,7 @@ mod tests {
         assert_eq!(outside.path().metadata().unwrap().permissions().mode() & 0o777, 0o500);
     }
 
+    // Threat model: Deep directories
     #[test]
     fn removes_trees_of_any_depth_without_following_links() {
         let temp = tempfile::tempdir().unwrap();

@@ -75,6 +75,7 @@ mod tests {
 
     use super::*;
 
+    // Threat model: File system escapes
     #[test]
     fn creates_nothing_through_a_symlink() {
         let temp = tempfile::tempdir().unwrap();

@@ -104,6 +104,7 @@ mod tests {
         dir.to_owned()
     }
 
+    // Threat model: Other local users
     #[test]
     fn removes_only_abandoned_directories_of_this_user() {
         let base = tempfile::tempdir().unwrap();

@@ -188,6 +188,7 @@ mod tests {
 
     use super::*;
 
+    // Threat model: Console codes and sessions
     #[tokio::test]
     async fn secrets_are_bound_to_a_purpose_and_expire() {
         let vault = Vault(Embedded::open(EmbeddedConfig::default()).await.unwrap());

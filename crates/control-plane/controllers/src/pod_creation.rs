@@ -115,6 +115,7 @@ mod tests {
         (count, plan.wait.map(|wait| wait.reason))
     }
 
+    // Threat model: Pending and finished pods
     #[test]
     fn bounds_pending_pods_and_copies_of_large_templates() {
         // The template's size, the workload's pods, and the namespace's backlog.
@@ -136,6 +137,7 @@ mod tests {
         }
     }
 
+    // Threat model: Pending and finished pods
     #[test]
     fn finalizers_cannot_pile_up_finished_pods() {
         let mut pod = Pod::clone(&MakePod::new("p").phase("Failed").build());
@@ -143,6 +145,7 @@ mod tests {
         assert_eq!(decide(0, &vec![&pod; BACKLOG_PODS_MAX], BACKLOG_PODS_MAX).0, 0);
     }
 
+    // Threat model: Pending and finished pods
     #[test]
     fn prunes_finished_pods_beyond_the_limit() {
         let pod = MakePod::new("p").phase("Failed").build();

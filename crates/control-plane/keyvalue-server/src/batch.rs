@@ -113,6 +113,7 @@ mod tests {
         assert_eq!(batch.bytes(), APPLICATION_BYTES + ENTRY_BYTES + 5);
     }
 
+    // Threat model: Key-value data in the store; Key-value isolation
     #[test]
     fn full_store_can_shrink_but_not_grow() {
         let mut batch = Batch::new([(KEY, "large".into())].into(), APPLICATION_BYTES + ENTRY_BYTES + 6);

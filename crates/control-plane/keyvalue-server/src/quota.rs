@@ -168,6 +168,7 @@ fn exceeded(limit: &str) -> Failure {
 mod tests {
     use super::*;
 
+    // Threat model: Key-value data in the store; Key-value isolation
     #[test]
     fn namespace_gets_half_of_the_write_rate() {
         let quotas = Quotas::new(256 << 20);
@@ -187,6 +188,7 @@ mod tests {
         assert_eq!([quotas.admit("a", 0).is_ok(), quotas.admit("b", 0).is_ok()], [false, true]);
     }
 
+    // Threat model: Key-value isolation
     #[test]
     fn namespace_gets_half_of_the_memory() {
         let quotas = Arc::new(Quotas::new(0));

@@ -95,6 +95,7 @@ mod tests {
     }
 
     /// Repeated passes over the inventory would parse 50 million manifests.
+    // Threat model: Registry floods
     #[test]
     fn follows_a_long_chain_of_indexes() {
         let digest = |level: u32| Digest::of(&level.to_be_bytes());

@@ -150,6 +150,7 @@ async fn supports_chunked_uploads_and_range_requests() {
     assert_eq!(registry.blobs(), 1);
 }
 
+// Threat model: Registry access
 #[tokio::test]
 async fn digest_does_not_grant_access_to_other_repositories() {
     let registry = Registry::new(1 << 20).await;
@@ -196,6 +197,7 @@ async fn deleting_images_frees_quota() {
     assert_eq!(registry.push("a", "v3", &[3; 60]).await, 201);
 }
 
+// Threat model: Registry blobs and uploads
 #[tokio::test]
 async fn one_namespace_cannot_fill_the_registry() {
     let registry = Registry::new(1000).await;
@@ -229,6 +231,7 @@ async fn one_namespace_cannot_fill_the_registry() {
     assert_eq!(registry.blobs(), 2, "the deleted blob no longer takes space");
 }
 
+// Threat model: Registry access
 #[tokio::test]
 async fn deleting_a_namespace_deletes_only_its_repositories() {
     let registry = Registry::new(1 << 20).await;
@@ -335,6 +338,7 @@ async fn blob_that_becomes_corrupt_can_be_pushed_again() {
     assert_eq!(registry.send("POST", &mount, "").await.0, 202);
 }
 
+// Threat model: Image integrity
 #[tokio::test]
 async fn committed_blobs_are_immutable() {
     let registry = Registry::new(1 << 20).await;
@@ -356,6 +360,7 @@ async fn committed_blobs_are_immutable() {
     assert_eq!(blobs.append(&upload, "late".into()).await.unwrap_err().status, 404);
 }
 
+// Threat model: Registry access
 #[tokio::test]
 async fn never_serves_active_content() {
     let registry = Registry::new(1 << 20).await;
@@ -371,6 +376,7 @@ async fn never_serves_active_content() {
     }
 }
 
+// Threat model: Registry floods
 #[tokio::test]
 async fn oversized_uploads_cannot_repeat_garbage_collection() {
     let registry = Registry::new(100).await;
@@ -398,6 +404,7 @@ async fn allowance_ends_at_the_limit() {
     }
 }
 
+// Threat model: Image metadata in the store
 #[tokio::test]
 async fn metadata_is_limited_per_namespace() {
     let registry = Registry::new(100).await;

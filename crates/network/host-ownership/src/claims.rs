@@ -144,6 +144,7 @@ mod tests {
         }
     }
 
+    // Threat model: Host names and ACME orders; Host ownership
     #[test]
     fn an_ingress_claims_a_bounded_number_of_hosts() {
         let hosts = |domain| (0..2 * HOSTS_MAX).map(move |index| format!("{index}.{domain}.test"));

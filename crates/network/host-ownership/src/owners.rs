@@ -266,6 +266,7 @@ mod tests {
         }
     }
 
+    // Threat model: API host
     #[test]
     fn no_namespace_gets_the_api_host_or_a_certificate_for_it() {
         let owners = owners("a:api.r.test a:*.r.test", "api.r.test=a", "*");

@@ -52,6 +52,7 @@ fn is_alive(last_seen: &Instant, now: Instant) -> bool {
 mod tests {
     use super::*;
 
+    // Threat model: Session affinity and connection tracking
     #[test]
     fn entries_expire_when_idle_and_are_bounded() {
         let conntrack = ConntrackTable::default();

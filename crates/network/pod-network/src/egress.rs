@@ -51,6 +51,7 @@ impl Egress {
 mod tests {
     use super::*;
 
+    // Threat model: Host loopback
     #[test]
     fn always_denies_egress_to_the_host() {
         let addresses = [
@@ -75,6 +76,7 @@ mod tests {
         }
     }
 
+    // Threat model: Host loopback
     #[tokio::test]
     async fn only_pods_reach_kubelets_on_loopback() {
         let (fabric, pod) = crate::fixtures::node_and_pod();

@@ -317,6 +317,7 @@ mod tests {
         assert_eq!(read(&mut b, 8).await.unwrap_err().kind(), io::ErrorKind::ConnectionReset);
     }
 
+    // Threat model: Socket buffers; Noisy neighbors
     #[test]
     fn pipes_buffer_less_when_the_budget_runs_low() {
         let budget = Budget::default();

@@ -275,6 +275,7 @@ mod tests {
         assert_eq!(Policies::default().evaluate(&new, &out), Verdict::Allowed);
     }
 
+    // Threat model: Hostile DNS queries
     #[test]
     fn external_lookups_require_dns_egress() {
         let range = |port| wire::PortRange { protocol: Protocol::Udp.into(), first: port, last: port };

@@ -176,6 +176,7 @@ mod tests {
         (Protocol::Tcp, address.parse().unwrap())
     }
 
+    // Threat model: Port ownership
     #[tokio::test(start_paused = true)]
     async fn ports_are_held_for_their_owners_after_a_restart() {
         let dir = coracle_util::datadir::DataDir::temporary().unwrap();

@@ -256,6 +256,7 @@ mod tests {
         assert_eq!(gone.pick(Origin::Internal, client, late).map(|to| to.port()), Some(3));
     }
 
+    // Threat model: Session affinity and connection tracking
     #[test]
     fn affinity_table_is_bounded() {
         let route = route(3600, &[1]);

@@ -255,6 +255,7 @@ mod tests {
         history.report(&selection, now)
     }
 
+    // Threat model: Traffic records
     #[test]
     fn retains_an_hour_and_then_frees_everything() {
         let history = History::new(START);
@@ -275,6 +276,7 @@ mod tests {
         assert_eq!(history.state.lock().namespaces.capacity(), 0);
     }
 
+    // Threat model: Log and traffic privacy
     #[test]
     fn separates_namespaces_and_objects_with_the_same_name() {
         let history = History::new(START);
@@ -291,6 +293,7 @@ mod tests {
         assert!(all.len() == 2 && all.iter().all(|route| route.failures.is_empty()));
     }
 
+    // Threat model: Traffic history; Traffic records
     #[test]
     fn namespace_cannot_displace_others() {
         let history = History::new(START);

@@ -119,6 +119,7 @@ fn truncate(text: &str, bytes_max: usize) -> String {
 mod tests {
     use super::*;
 
+    // Threat model: Traffic records
     #[test]
     fn failures_are_bounded_and_omit_parameters() {
         for (path, expected) in [("/a?token=b", "/a"), ("/a;jsessionid=b/c", "/a"), ("/a#b", "/a"), ("", "")]

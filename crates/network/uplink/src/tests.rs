@@ -168,6 +168,7 @@ async fn slow_reader_blocks_only_its_own_stream() {
     wait_for_server(&b, &server).await;
 }
 
+// Threat model: Relays through a server; Node connections
 #[tokio::test]
 async fn nodes_can_open_only_a_limited_number_of_network_relays() {
     let cluster = Cluster::new();

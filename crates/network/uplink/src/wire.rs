@@ -210,6 +210,7 @@ mod tests {
         }
     }
 
+    // Threat model: Node connections
     #[test]
     fn announced_heartbeat_interval_is_bounded() {
         for (text, seconds) in [("60000", 60), ("0", 1), ("18446744073709551615", 600), ("soon", 8)] {

@@ -87,6 +87,7 @@ mod tests {
 
     use super::*;
 
+    // Threat model: Image pulls and external name lookups; Slow registries
     #[tokio::test]
     async fn slow_registries_of_other_namespaces_take_no_turns() {
         let queue = PullQueue::default();

@@ -79,6 +79,7 @@ async fn restores_keys_store_and_intact_blobs() {
     );
 }
 
+// Threat model: Cluster backups
 #[tokio::test(flavor = "multi_thread")]
 async fn rejects_any_flipped_bit_or_truncation() {
     let bytes = archive().await;
@@ -189,6 +190,7 @@ async fn encrypted_archive_requires_a_matching_identity() {
     assert!(matches!(verify(&bytes, &Identities::default()), Err(Error::IdentityRequired(_))));
 }
 
+// Threat model: Cluster backups
 #[test]
 fn destination_protects_keys_and_disk_space() {
     let unencrypted = |location: &str| Destination::new(location.parse()?, Vec::new());

@@ -218,6 +218,7 @@ fn failed(message: impl ToString) -> MaintenanceError {
 mod tests {
     use super::*;
 
+    // Threat model: SQL sandbox
     #[test]
     fn commands_stay_inside_their_volume() {
         let mounts = [("/data", Some("")), ("/data/other", None), ("/part", Some("a")), ("/root", Some("/"))]

@@ -449,6 +449,7 @@ mod tests {
         }
     }
 
+    // Threat model: File system escapes
     #[test]
     fn does_not_follow_symlinks_in_resolved_mounts() {
         let dir = tempfile::tempdir().unwrap();
@@ -462,6 +463,7 @@ mod tests {
         assert!(matches!(points_of(dir.path(), &config), Err(SpecError::Mount { .. })));
     }
 
+    // Threat model: SQLite files
     #[test]
     fn database_directory_cannot_be_mounted() {
         let dir = tempfile::tempdir().unwrap();

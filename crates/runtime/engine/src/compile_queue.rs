@@ -85,6 +85,7 @@ mod tests {
 
     use super::*;
 
+    // Threat model: Job CPU time; Hostile compilation
     #[tokio::test]
     async fn namespaces_take_turns_and_sizes_are_independent() {
         let queue = CompileQueue::default();
@@ -97,6 +98,7 @@ mod tests {
         assert!(poll!(&mut second).is_pending() && poll!(&mut other).is_ready());
     }
 
+    // Threat model: Hostile compilation
     #[tokio::test]
     async fn another_namespace_cannot_delay_a_module_by_requesting_it_first() {
         let turns = Turns::new(1, 1);

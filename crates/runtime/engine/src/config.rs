@@ -368,6 +368,7 @@ mod tests {
         assert!(!code.windows(marker.len()).any(|window| window == marker.as_bytes()));
     }
 
+    // Threat model: Profiles and traps
     #[test]
     fn compiled_code_has_no_oversized_names_for_backtraces_to_copy() {
         for (bytes, is_retained) in [(FUNCTION_NAME_BYTES_MAX, true), (FUNCTION_NAME_BYTES_MAX + 1, false)] {
@@ -380,6 +381,7 @@ mod tests {
         }
     }
 
+    // Threat model: Hostile compilation
     #[test]
     fn sparse_data_does_not_inflate_compiled_code() {
         let module = r#"(core module (memory 240) (data (i32.const 0) "a") (data (i32.const 15000000) "b"))"#;

@@ -124,6 +124,7 @@ mod tests {
         wat::parse_str(format!("(module (func (local {locals}) {body}))")).unwrap()
     }
 
+    // Threat model: Hostile compilation
     #[test]
     fn rejects_modules_that_are_too_expensive_to_compile() {
         assert!((20_000..60_000).contains(&check_compile_cost(&module(500, 5_000)).unwrap()));

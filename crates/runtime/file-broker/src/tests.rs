@@ -105,6 +105,7 @@ fn writable_tree_supports_every_change() {
     assert_eq!(worker.client.call(ReadLink, &[link]).unwrap().bytes, b"/");
 }
 
+// Threat model: Worker file access
 #[test]
 fn nothing_outside_the_grants_is_reachable() {
     let mut worker = Worker::new();
@@ -121,6 +122,7 @@ fn nothing_outside_the_grants_is_reachable() {
     }
 }
 
+// Threat model: Worker file access
 #[test]
 fn symlinks_are_not_followed() {
     let worker = Worker::new();
@@ -142,6 +144,7 @@ fn symlinks_are_not_followed() {
     }
 }
 
+// Threat model: Worker file access
 #[test]
 fn read_grants_and_roots_cannot_be_changed() {
     let mut worker = Worker::new();
@@ -179,6 +182,7 @@ fn unlinked_file_is_not_mistaken_for_another_grant() {
     );
 }
 
+// Threat model: Worker file access
 #[test]
 fn setuid_files_cannot_be_created_or_written() {
     let worker = Worker::new();
@@ -210,6 +214,7 @@ fn only_granted_special_files_can_be_opened() {
     }
 }
 
+// Threat model: Worker file access
 #[test]
 fn access_ends_with_the_last_grant() {
     let mut worker = Worker::new();

@@ -85,6 +85,7 @@ fn every_operation_keeps_the_count_exact() {
     volume.assert_exact();
 }
 
+// Threat model: Files on a claim
 #[test]
 fn full_volume_accepts_overwrites_and_deletions_and_can_be_expanded() {
     let volume = Fixture::new();
@@ -103,6 +104,7 @@ fn full_volume_accepts_overwrites_and_deletions_and_can_be_expanded() {
     volume.assert_exact();
 }
 
+// Threat model: Number of files
 #[test]
 fn limit_bounds_the_number_of_files() {
     let volume = Fixture::new();
@@ -112,6 +114,7 @@ fn limit_bounds_the_number_of_files() {
     assert!((200..=LIMIT / ENTRY_BYTES).contains(&created), "{created}");
 }
 
+// Threat model: Number of files
 #[test]
 fn unlinked_file_counts_until_it_is_closed() {
     let volume = Fixture::new();

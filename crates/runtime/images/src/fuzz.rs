@@ -101,6 +101,7 @@ mod tests {
         replay("bundle", super::bundle);
     }
 
+    // Threat model: Hostile layers
     #[test]
     fn layer() {
         replay("layer", super::layer);

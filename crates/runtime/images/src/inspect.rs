@@ -218,6 +218,7 @@ mod tests {
         assert_eq!((empty.kind, empty.wasi.as_str()), ("module", "none"));
     }
 
+    // Threat model: Hostile layers
     #[test]
     fn bounds_names_and_nesting() {
         let header = b"\0asm\x0d\0\x01\0";

@@ -176,6 +176,7 @@ mod tests {
         run.call(&mut store, 100).unwrap_err()
     }
 
+    // Threat model: Profiles and traps
     #[test]
     fn trap_messages_are_bounded_whatever_the_names() {
         // Each parameter's type repeats the previous one eight times.

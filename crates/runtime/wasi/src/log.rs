@@ -305,6 +305,7 @@ mod tests {
         assert_eq!(records(&path), ["stdout F line"]);
     }
 
+    // Threat model: Writable layer and current log
     #[test]
     fn drops_records_beyond_the_quota_until_the_log_is_rotated() {
         let dir = tempfile::tempdir().unwrap();

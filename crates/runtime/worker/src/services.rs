@@ -162,6 +162,7 @@ mod tests {
         }
     }
 
+    // Threat model: Worker requests
     #[tokio::test]
     async fn requests_must_concern_a_current_pod() {
         let process = WorkerProcess::new("a", Channel::pair().unwrap().0);

@@ -106,6 +106,7 @@ mod tests {
 
     use super::*;
 
+    // Threat model: Hostile compilation
     #[tokio::test]
     async fn one_worker_cannot_take_all_memory_for_code() {
         let node = Budget::default();
@@ -123,6 +124,7 @@ mod tests {
         assert!(load(&worker("b"), b"second", 10));
     }
 
+    // Threat model: Compiled code and memory images; Hostile compilation
     #[test]
     fn code_counts_against_what_the_limits_leave() {
         for (code_mib, used_mib, limit_mib, expected) in [
@@ -136,6 +138,7 @@ mod tests {
         }
     }
 
+    // Threat model: Worker file access
     #[test]
     fn sealed_code_cannot_change() {
         let file = seal(b"code").unwrap();

@@ -216,6 +216,7 @@ mod tests {
         Invocation::new(&action, &[], config, placement)
     }
 
+    // Threat model: Host command rules
     #[test]
     fn the_rule_replaces_the_executable() {
         let command = strings(&["/manager", "run"]);
@@ -229,6 +230,7 @@ mod tests {
         assert_eq!(invocation.exec_argv(&strings(&["ls", "/data"])), ["ls", "/root/data"]);
     }
 
+    // Threat model: Host command environment
     #[test]
     fn pods_cannot_set_loader_variables_or_the_path() {
         let names =

@@ -207,6 +207,7 @@ fn text(path: &Path) -> String {
 mod tests {
     use super::*;
 
+    // Threat model: Host command rules
     #[test]
     fn requests_can_select_only_host_command_rules_of_their_namespace() {
         let dir = tempfile::tempdir().unwrap();

@@ -190,6 +190,7 @@ mod tests {
         assert!(!volume.exists());
     }
 
+    // Threat model: Host command mounts
     #[test]
     fn creates_nothing_outside_of_the_root_and_its_volumes() {
         let dir = tempfile::tempdir().unwrap();

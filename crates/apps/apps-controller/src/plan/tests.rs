@@ -456,6 +456,7 @@ fn annotated_ingress_outlives_the_service() {
     assert_eq!(world.get("Ingress/web")["spec"]["rules"][0]["host"], format!("{UID}.invalid"));
 }
 
+// Threat model: Device placement
 #[test]
 fn only_a_deliberate_selector_tolerates_devices() {
     for (selector, tolerates) in [("site=a", true), ("kubernetes.io/os=linux", false)] {

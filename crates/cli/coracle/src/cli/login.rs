@@ -55,6 +55,7 @@ fn hash(text: &str) -> Result<Digest, &'static str> {
 mod tests {
     use super::*;
 
+    // Threat model: API host
     #[test]
     fn accepts_only_https_urls_without_a_path() {
         for text in ["a.test:1", "https://A.test:1/"] {

@@ -7,6 +7,7 @@ use crate::runs::CLI;
 
 const JSON: &str = "-H 'Content-Type: application/json'";
 
+// Threat model: Access tokens
 #[tokio::test]
 async fn tokens_have_only_their_role() {
     let Some(cluster) = Cluster::shared_with_tools() else { return };
@@ -117,6 +118,7 @@ fn secret_variables_are_copied_only_by_those_who_may_change_their_app() {
     assert!(printed.contains("KEY=a") && !printed.contains("OLD"), "{printed}");
 }
 
+// Threat model: Previews
 #[tokio::test]
 async fn previews_are_isolated_copies() {
     let Some(cluster) = Cluster::shared_with_tools() else { return };
@@ -165,6 +167,7 @@ fn visit(app: &str, path: &str, flags: &str) -> String {
     format!("url={url}; curl -s --path-as-is -o /dev/null -w '%{{http_code}}' {flags} \"${{url%/}}{path}\"")
 }
 
+// Threat model: Visitor access control
 #[tokio::test]
 async fn password_protects_previews_and_retained_data() {
     const DEPLOY: &str = "coracle deploy coracle.local/samples/hello --name guarded";
@@ -209,6 +212,7 @@ async fn password_protects_previews_and_retained_data() {
     cluster.until(&visit("guarded", "/", ""), "200").await;
 }
 
+// Threat model: Visitor access control
 #[tokio::test]
 async fn scheduled_paths_annotations_and_certificates_protect_an_application() {
     const DEPLOY: &str = "coracle deploy coracle.local/samples/hello --name tidy";

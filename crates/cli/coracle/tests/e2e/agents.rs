@@ -11,6 +11,7 @@ use crate::harness::{Cluster, Process, TIMEOUT, expect_exit, output, ready_condi
 
 const NODE: &str = "/api/v1/nodes/edge";
 
+// Threat model: Joining
 #[tokio::test]
 async fn agent_needs_token_only_for_first_join() -> Result<()> {
     let cluster = Cluster::machines();

@@ -16,6 +16,7 @@ const TENANT: &str = "kubectl create rolebinding editor --clusterrole edit --ser
     kubectl config --kubeconfig editor set-credentials editor --token $(kubectl create token default)
     kubectl config --kubeconfig editor set-context --current --user editor";
 
+// Threat model: Application restores
 #[tokio::test]
 async fn data_moves_to_another_node_and_the_stale_copy_is_retained() {
     let Some(mut machines) = Cluster::machines_with_kubectl() else { return };
@@ -91,6 +92,7 @@ fn repeated_restores_complete() {
     }
 }
 
+// Threat model: Deleted data
 #[tokio::test]
 async fn only_retained_data_reaches_a_later_application() {
     let Some(cluster) = Cluster::local(&[], &[]) else { return };

@@ -319,6 +319,7 @@ async fn reports_scheduled_backups_across_failures_and_restarts() {
     assert_eq!(machines.sh_on("server-1", &metric("attempts_total{result=\"success\"}")), "0");
 }
 
+// Threat model: Cluster backups
 #[tokio::test]
 async fn read_access_to_everything_does_not_permit_backups() {
     let Some(mut machines) = Cluster::machines_with_kubectl() else { return };

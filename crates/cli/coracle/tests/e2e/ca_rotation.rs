@@ -26,6 +26,7 @@ fn reaches(node: &str) -> String {
     format!("kubectl get --raw /api/v1/nodes/{node}/proxy/healthz")
 }
 
+// Threat model: Rotated CAs
 #[tokio::test]
 async fn rotates_cas_with_a_server_down_and_a_device_offline_throughout() {
     let Some(mut machines) = Cluster::highly_available() else { return };

@@ -5,6 +5,7 @@ use serde_json::json;
 
 use crate::harness::{Cluster, Process};
 
+// Threat model: Noisy neighbors
 #[tokio::test]
 async fn node_with_a_39_bit_address_space_runs_every_pod_that_it_offers() -> Result<()> {
     let cluster = Cluster::machines();

@@ -70,6 +70,7 @@ fn is_compiling(pod: &Value) -> bool {
     pod["status"]["containerStatuses"][0]["state"]["waiting"]["reason"] == "Compiling"
 }
 
+// Threat model: Hostile compilation
 #[tokio::test]
 async fn large_module_does_not_block_other_pods() -> Result<()> {
     let cluster = cold_cluster().await?;
@@ -174,6 +175,7 @@ async fn code_from_winch_is_throttled_and_is_not_used_by_default() -> Result<()>
     Ok(())
 }
 
+// Threat model: Hostile compilation
 #[tokio::test]
 async fn tiny_component_cannot_exhaust_the_node_and_is_not_retried() -> Result<()> {
     let cluster = cold_cluster().await?;

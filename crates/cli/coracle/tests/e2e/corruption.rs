@@ -123,6 +123,7 @@ async fn agent_recovers(appliance: &Appliance) -> Result<Process> {
     Ok(agent)
 }
 
+// Threat model: Revoked nodes
 #[tokio::test]
 async fn device_drops_revoked_certificates_whether_running_or_off() -> Result<()> {
     let (appliance, _server, agent) = Appliance::set_up().await?;

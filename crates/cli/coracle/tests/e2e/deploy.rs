@@ -145,6 +145,7 @@ fn deploys_with_curl_and_token() {
     }
 }
 
+// Threat model: Hostile uploads
 #[test]
 fn hostile_uploads_are_rejected_by_a_limited_process() {
     let Some(curl) = tool("curl") else { return };

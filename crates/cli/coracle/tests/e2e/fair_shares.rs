@@ -9,6 +9,7 @@ use crate::harness::{Cluster, Process, get_ok};
 /// The agent's open file limit.
 const FILES: u16 = 480;
 
+// Threat model: Host ports and their connections; Port ownership
 #[tokio::test]
 async fn one_namespace_cannot_use_up_ports_or_connections() -> Result<()> {
     let cluster = Cluster::machines();

@@ -22,6 +22,7 @@ const CREATE_DEVELOPER: &str = "
     kubectl config set-credentials developer --token $token
     kubectl config set-context --current --user developer";
 
+// Threat model: Privilege escalation
 #[tokio::test]
 async fn profile_names_the_hot_function_and_requires_exec_permission() {
     let (Some(go), Some(mut machines)) = (Go::find(), Cluster::machines_with_kubectl()) else { return };

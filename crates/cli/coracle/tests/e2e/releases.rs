@@ -120,6 +120,7 @@ impl Action {
     }
 }
 
+// Threat model: Failed releases
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn only_healthy_releases_respond() -> Result<()> {
     let seeds = match std::env::var("CORACLE_SIM_SEED") {

@@ -7,6 +7,7 @@ use crate::harness::Cluster;
 const DEPLOY: &str = "type=job&image=coracle.local/samples/cli";
 const MERGE: &str = "-H 'Content-Type: application/merge-patch+json'";
 
+// Threat model: Failed releases
 #[test]
 fn follows_http_conventions() {
     let Some(cluster) = Cluster::shared_with_tools() else { return };
@@ -56,6 +57,7 @@ fn follows_http_conventions() {
 }
 
 /// curl 7.88 reported an HTTP/2 stream error if the response arrived while it was uploading.
+// Threat model: App permissions
 #[test]
 fn rejected_uploads_get_their_status() {
     let Some(cluster) = Cluster::shared_with_tools() else { return };

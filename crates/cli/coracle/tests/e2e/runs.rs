@@ -17,6 +17,7 @@ fn outcome(run: &Value) -> Value {
     json!([run["state"], run["reason"], run["exitCode"]])
 }
 
+// Threat model: Runs
 #[tokio::test]
 async fn modules_run_to_completion() {
     let Some(cluster) = Cluster::local(&[], &[]) else { return };
@@ -70,6 +71,7 @@ async fn modules_run_to_completion() {
     api.expect(403, "POST runs", "-T trap.wasm");
 }
 
+// Threat model: Runs
 #[tokio::test]
 async fn jobs_run_with_the_run_role() {
     let Some(cluster) = Cluster::local(&[], &[]) else { return };
@@ -117,6 +119,7 @@ async fn jobs_run_with_the_run_role() {
     assert_eq!(codes, "202\n429");
 }
 
+// Threat model: Runs
 #[tokio::test]
 async fn commands_and_release_commands() {
     let Some(cluster) = Cluster::shared_with_tools() else { return };

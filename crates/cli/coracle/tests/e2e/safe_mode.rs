@@ -6,6 +6,7 @@ use rustix::process::Signal;
 
 use crate::harness::{AGENTS, Cluster, Process, SERVERS, Steps, coracle};
 
+// Threat model: Crashing workloads
 #[tokio::test]
 async fn runbook_removes_a_hostile_namespace() {
     let Some(mut machines) = Cluster::machines_with_kubectl() else { return };
@@ -41,6 +42,7 @@ async fn runbook_removes_a_hostile_namespace() {
     machines.retry(server, "test -z \"$(kubectl get namespace tenant --ignore-not-found)\"").await;
 }
 
+// Threat model: Crashing workloads
 #[test]
 fn up_points_to_safe_mode_after_repeated_crashes() {
     let temp = tempfile::tempdir().unwrap();

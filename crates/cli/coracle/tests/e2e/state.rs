@@ -30,6 +30,7 @@ fn tutorial_keeps_links_across_replicas_and_restarts() {
     assert!(machine.sh("kubectl get --raw /coracle/v1/keyvalue/default").contains(r#""applications":[]"#));
 }
 
+// Threat model: Key-value isolation
 #[test]
 fn default_store_is_private_and_bounded() {
     let Some(machine) = Cluster::local(&["--key-value-quota-bytes", "16000000"], &[]) else { return };
@@ -162,6 +163,7 @@ metadata: {name: counter}
 spec: {type: NodePort, selector: {app: counter}, ports: [{port: 8080, nodePort: 30853}]}
 ";
 
+// Threat model: Key-value isolation
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn acknowledged_increments_survive_the_loss_of_the_leader() {
     let (Some(_), Some(mut machines)) = (tool("curl"), Cluster::highly_available()) else { return };

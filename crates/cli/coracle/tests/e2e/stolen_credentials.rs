@@ -76,6 +76,7 @@ fn mirror_pod(node_uid: &Value) -> Value {
         "spec": {"nodeName": "edge", "containers": [{"name": "c", "image": "coracle.local/default/other:v1"}]}})
 }
 
+// Threat model: Stolen node keys; Revoked nodes
 #[tokio::test]
 async fn a_stolen_key_reaches_only_what_its_pods_need() -> Result<()> {
     let (cluster, _server, _, uid) = cluster_with_stolen_device().await?;
@@ -201,6 +202,7 @@ async fn spare_key(cluster: &Cluster, node: &kube::Client) -> Result<Credential>
     Ok(Credential { cert_pem: String::from_utf8(cert_pem)?, key_pem })
 }
 
+// Threat model: Revoked nodes
 #[tokio::test]
 async fn deleting_a_node_revokes_its_keys_until_it_joins_with_a_new_token() -> Result<()> {
     let (cluster, _server, token, uid) = cluster_with_stolen_device().await?;

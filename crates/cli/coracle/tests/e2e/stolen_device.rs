@@ -241,6 +241,7 @@ async fn until(client: &kube::Client, path: &str, condition: impl Fn(&Value) -> 
     .await
 }
 
+// Threat model: Mirror pods and load reports; Device placement; Device identity; Static pods of devices; Device addresses; Disruption by devices
 #[tokio::test]
 async fn a_stolen_device_harms_only_itself() -> Result<()> {
     let cluster = Cluster::machines();
@@ -263,6 +264,7 @@ const POLICY: &str = "
 ---
 {apiVersion: v1, kind: Pod, metadata: {name: web}, spec: {containers: [{name: c, image: coracle.local/samples/hello}]}}";
 
+// Threat model: Static pods of devices
 #[tokio::test]
 async fn static_pods_do_not_pass_the_policies_of_their_namespace() -> Result<()> {
     let cluster = Cluster::machines();
@@ -306,6 +308,7 @@ async fn static_pods_do_not_pass_the_policies_of_their_namespace() -> Result<()>
     expect(404, &cluster.client(), "GET", &path("default", "pods/forged-edge"), Value::Null).await.map(drop)
 }
 
+// Threat model: Device placement
 #[tokio::test]
 async fn the_token_determines_what_a_node_becomes() -> Result<()> {
     let cluster = Cluster::machines();

@@ -46,6 +46,7 @@ spec:
     volumeMounts: *mounts
 ";
 
+// Threat model: Other worker memory; Worker faults
 #[tokio::test]
 async fn worker_faults_affect_only_their_namespace() -> Result<()> {
     let cluster = Cluster::machines();
@@ -89,6 +90,7 @@ async fn worker_faults_affect_only_their_namespace() -> Result<()> {
     Ok(())
 }
 
+// Threat model: Worker confinement
 #[tokio::test]
 async fn workers_are_confined_start_on_demand_and_exit_with_the_node() -> Result<()> {
     let Some(cluster) = Cluster::local(&[], &[("NODE_SECRET", "hunter2")]) else { return Ok(()) };

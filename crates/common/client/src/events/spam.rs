@@ -85,6 +85,7 @@ mod tests {
         assert_eq!((passed(START), passed(Timestamp::from_second(301).unwrap())), (25, 1));
     }
 
+    // Threat model: Component events
     #[test]
     fn new_objects_cannot_exceed_the_rate_of_their_namespace() {
         let mut filter = SpamFilter::new();

@@ -110,6 +110,7 @@ async fn oversized_records_are_dropped_without_a_violation() {
     }
 }
 
+// Threat model: Worker requests
 #[tokio::test]
 async fn malformed_and_oversized_backlogs_are_violations() {
     // Six zeros are an empty log record.

@@ -298,6 +298,7 @@ mod tests {
         });
     }
 
+    // Threat model: Other local users
     #[test]
     fn never_writes_to_a_planted_file() {
         let dir = tempfile::tempdir().unwrap();

@@ -295,6 +295,7 @@ mod tests {
         assert!(near.read_u8().await.is_err());
     }
 
+    // Threat model: Connection shedding
     #[tokio::test]
     async fn listeners_share_descriptors_and_never_shed_the_reserve() {
         let api = gate(8, Limits::connections(100));
@@ -318,6 +319,7 @@ mod tests {
         );
     }
 
+    // Threat model: Listener buffers; Connection shedding
     #[tokio::test]
     async fn one_client_cannot_use_all_buffers() {
         let gate =
@@ -333,6 +335,7 @@ mod tests {
         assert!(all.iter().filter(|connection| is_open(connection)).count() == 3 && is_open(&all[0]));
     }
 
+    // Threat model: Connection shedding
     #[tokio::test]
     async fn limits_buffers_at_the_expense_of_the_heaviest_client() {
         let gate = gate(100, Limits { buffering: Some(3), ..Limits::connections(100) });

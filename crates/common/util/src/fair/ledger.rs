@@ -214,6 +214,7 @@ mod tests {
         ledger
     }
 
+    // Threat model: Connections to listeners; Connection shedding
     #[test]
     fn sheds_idle_connections_of_the_heaviest_client_first() {
         let capacity = Capacity { total: 5, listener: 4, client: usize::MAX };
@@ -233,6 +234,7 @@ mod tests {
         }
     }
 
+    // Threat model: API floods
     #[test]
     fn limits_connections_per_client() {
         let capacity = Capacity { total: 100, listener: 100, client: 2 };

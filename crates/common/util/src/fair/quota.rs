@@ -81,6 +81,7 @@ mod tests {
         assert_eq!(shares.each_ref().map(Option::is_some), [true, false, true]);
     }
 
+    // Threat model: ConfigMap and Secret watches
     #[test]
     fn each_owner_leaves_as_much_as_it_takes() {
         let quota = Quota::new(16);

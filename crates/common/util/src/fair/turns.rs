@@ -55,6 +55,7 @@ mod tests {
 
     use super::*;
 
+    // Threat model: Image pulls and external name lookups; Probes
     #[tokio::test]
     async fn a_busy_owner_leaves_turns_for_others() {
         let turns = Turns::new(3, 2);

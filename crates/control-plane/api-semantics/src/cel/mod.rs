@@ -372,6 +372,7 @@ mod tests {
         assert_eq!(run("self.l.all(a, self.l.exists(b, a == b))", &object), Ok(CelValue::Bool(true)));
     }
 
+    // Threat model: CEL expressions and patterns; Expensive expressions
     #[test]
     fn charges_for_the_size_of_operands() {
         let object = json!({"s": "a".repeat(1_000_000), "m": {}, "n": 2_000_000, "a": "a".repeat(300)});
@@ -403,6 +404,7 @@ mod tests {
         }
     }
 
+    // Threat model: Expensive expressions
     #[test]
     fn rejects_chains_that_would_overflow_the_stack() {
         for (start, link) in [("[1]", ".map(x, x)"), ("optional.of(1)", ".optMap(x, x)")] {

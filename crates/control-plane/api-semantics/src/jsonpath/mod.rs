@@ -225,6 +225,7 @@ mod tests {
 
     use super::*;
 
+    // Threat model: Expensive expressions
     #[test]
     fn paths_that_multiply_their_input_are_bounded() {
         let nested = json!({"a": (0..60).fold(json!(1), |inner, _| json!([inner]))});

@@ -131,6 +131,7 @@ mod tests {
         assert!(pattern.size_bytes() < 1 << 19, "{}", pattern.size_bytes());
     }
 
+    // Threat model: CEL expressions and patterns; Expensive expressions
     #[test]
     fn rejects_patterns_that_exceed_a_limit() {
         let negated: String = ('\u{4e00}'..'\u{5e00}').map(|one| format!("[^{one}]")).collect();

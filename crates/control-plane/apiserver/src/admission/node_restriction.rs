@@ -464,6 +464,7 @@ mod tests {
         }
     }
 
+    // Threat model: Stolen node keys
     #[test]
     fn nodes_can_only_append_taints_before_they_register() {
         let node = |taints: &[&str], cidr: &str| json!({"spec": {"taints": taints, "podCIDR": cidr}});
@@ -472,6 +473,7 @@ mod tests {
         assert!(!adds_initial_taints(&node(&[], "10.48.0.0/24"), &node(&["b"], "10.48.0.0/24")));
     }
 
+    // Threat model: Device identity
     #[test]
     fn a_request_in_flight_cannot_recreate_or_change_a_later_node() {
         let stored = json!({"metadata": {"uid": "first"}});

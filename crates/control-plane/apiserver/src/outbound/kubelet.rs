@@ -272,6 +272,7 @@ mod tests {
 
     use super::*;
 
+    // Threat model: Device addresses
     #[test]
     fn a_device_is_never_dialed_at_its_reported_address() {
         let node = json!({"metadata": {"name": "n", "labels": {device::LABEL: "true"}}, "status": {

@@ -191,6 +191,7 @@ fn is_controller(user: &UserInfo) -> bool {
 mod tests {
     use super::*;
 
+    // Threat model: Store writes
     #[test]
     fn each_tenant_has_a_rate_of_written_bytes() {
         let usage = StoreUsage::new(StoreShares::default());

@@ -219,6 +219,7 @@ async fn protobuf_and_json_responses_agree() {
     assert_eq!(rejected.err().unwrap().code, 409);
 }
 
+// Threat model: API objects; Cached API objects
 #[tokio::test]
 async fn namespace_cannot_exceed_its_share_of_the_store() {
     let store_shares = StoreShares { namespace_bytes: 250_000, ..StoreShares::default() };
@@ -254,6 +255,7 @@ async fn namespace_cannot_exceed_its_share_of_the_store() {
     send(&registry, Method::POST, maps, map("by-administrator", &large)).await.unwrap();
 }
 
+// Threat model: Store writes
 #[tokio::test]
 async fn node_has_its_own_rate_of_written_bytes() {
     let store_shares = StoreShares { written_bytes: 250_000, ..StoreShares::default() };
@@ -270,6 +272,7 @@ async fn node_has_its_own_rate_of_written_bytes() {
     }
 }
 
+// Threat model: Store writes
 #[tokio::test]
 async fn node_has_a_total_rate_for_its_pods() {
     let store_shares = StoreShares { written_bytes: 110_000, ..StoreShares::default() };

@@ -162,6 +162,7 @@ mod tests {
         assert!(take(&outbox, &quota, 50).await.is_some());
     }
 
+    // Threat model: Slow API clients
     #[tokio::test(start_paused = true)]
     async fn one_unsent_chunk_is_overdue_even_if_others_are_sent() {
         let outbox = Arc::default();

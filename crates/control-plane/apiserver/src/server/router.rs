@@ -573,6 +573,7 @@ mod tests {
         }
     }
 
+    // Threat model: Authorization bypass
     #[test]
     fn streams_require_same_origin() {
         let rejected = |origin: &str, upgrade: bool| {

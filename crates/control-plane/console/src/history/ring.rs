@@ -108,6 +108,7 @@ mod tests {
         assert!(large.sampling_interval() > 10 * PERIOD_MIN);
     }
 
+    // Threat model: Console resource history
     #[test]
     fn pod_churn_counts_toward_the_size_limit() {
         assert!(span_s(&mut Ring::default(), 5000, 5000) < SPAN_S);

@@ -140,6 +140,7 @@ mod tests {
         request(token, json!({"coracle.dev/node-device": ["true"], "coracle.dev/node-labels": ["site=a"]}))
     }
 
+    // Threat model: Device identity
     #[test]
     fn a_token_cannot_claim_the_node_of_another_kind_of_token() {
         let agent = request("agent1", json!({}));
@@ -159,6 +160,7 @@ mod tests {
         }
     }
 
+    // Threat model: Readmitted devices
     #[test]
     fn a_readmitted_device_serves_no_namespace() {
         let annotations = json!({coracle_objects::restore::READMISSION: "true"});
@@ -184,6 +186,7 @@ mod tests {
         assert!(!is_token_valid(&secret, crate::testing::at(10)));
     }
 
+    // Threat model: Device identity
     #[test]
     fn a_device_does_not_inherit_the_pods_of_its_name() {
         let node = new_node(&device_request("device"), "n".to_owned());

@@ -413,6 +413,7 @@ mod tests {
         assert_eq!(plan(&taken, at(5)).writes().count(), 0, "an existing node cannot be taken over");
     }
 
+    // Threat model: Node certificates
     #[test]
     fn nodes_get_no_certificate_for_a_host_name_or_address() {
         let approved = json!({"conditions": [{"type": "Approved", "status": "True"}]});
@@ -424,6 +425,7 @@ mod tests {
         }
     }
 
+    // Threat model: Joining
     #[test]
     fn join_token_reclaims_a_node_only_with_its_key() {
         let joining = request(NODE_CLIENT, "system:bootstrap:abcdef", PLAIN, json!({}));
@@ -444,6 +446,7 @@ mod tests {
         Some(object["status"]["conditions"].as_array()?.last()?["type"].as_str()?.to_owned())
     }
 
+    // Threat model: Device identity
     #[test]
     fn a_request_does_not_outlive_its_token() {
         let approved = json!({"conditions": [{"type": "Approved", "status": "True"}]});
@@ -458,6 +461,7 @@ mod tests {
         }
     }
 
+    // Threat model: Nodes and their pod ranges
     #[test]
     fn a_token_joins_a_limited_number_of_nodes() {
         let approved = json!({"conditions": [{"type": "Approved", "status": "True"}]});

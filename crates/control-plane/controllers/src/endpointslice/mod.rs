@@ -230,6 +230,7 @@ mod tests {
     use super::*;
     use crate::tests::Fixture;
 
+    // Threat model: Device addresses
     #[tokio::test(start_paused = true)]
     async fn host_network_pods_of_devices_need_the_public_address() {
         let annotations = json!({ device::PUBLIC_ADDRESS: "192.0.2.1" });

@@ -288,6 +288,7 @@ mod tests {
         cluster
     }
 
+    // Threat model: Disruption by devices
     #[test]
     fn a_device_is_not_an_empty_domain_for_pods_that_cannot_use_it() {
         let mut cluster = cluster(&[("a", "east", 2)]);

@@ -182,6 +182,7 @@ fn a_bad_release_stops_the_upgrade_but_one_bad_device_does_not() {
     }
 }
 
+// Threat model: Upgrades
 #[test]
 fn a_node_cannot_pass_or_fail_before_its_turn() {
     for phase in [Done, Failed, Trying] {

@@ -144,6 +144,7 @@ mod tests {
         }
     }
 
+    // Threat model: Password hashes at the gateway; Password hashing
     #[tokio::test]
     async fn a_busy_namespace_delays_only_its_own_new_logins() {
         let checker = PasswordChecker::default();

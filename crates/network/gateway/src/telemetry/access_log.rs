@@ -98,6 +98,7 @@ fn write_lines(lines: &Receiver<String>, mut output: Box<dyn Write + Send>) {
 mod tests {
     use super::*;
 
+    // Threat model: Gateway access log
     #[test]
     fn long_fields_are_cut_between_characters() {
         assert_eq!(truncate("/short"), "/short");

@@ -154,6 +154,7 @@ mod tests {
 
     use super::*;
 
+    // Threat model: UDP sessions at host ports; Connection shedding
     #[test]
     fn evicts_the_idlest_session_of_the_heaviest_address() {
         let now = Instant::now();

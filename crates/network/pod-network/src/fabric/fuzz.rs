@@ -91,6 +91,7 @@ async fn serve_device(data: &[u8]) -> bool {
 mod tests {
     use coracle_test_support::corpus::replay;
 
+    // Threat model: Hostile DNS queries
     #[test]
     fn dns() {
         replay("dns", super::dns);

@@ -153,6 +153,7 @@ mod tests {
     use crate::fixtures::node_and_pod;
     use crate::usage::ServiceUsage;
 
+    // Threat model: Device addresses
     #[tokio::test]
     async fn device_traffic_has_a_source_in_its_pod_range() {
         let (fabric, pod) = node_and_pod();
@@ -220,6 +221,7 @@ mod tests {
         }
     }
 
+    // Threat model: Device addresses
     #[tokio::test]
     async fn another_node_cannot_pose_as_the_kubelet() {
         let (fabric, _pod) = node_and_pod();
@@ -236,6 +238,7 @@ mod tests {
         }
     }
 
+    // Threat model: Address spoofing
     #[tokio::test]
     async fn peer_source_must_be_its_own_pod_or_an_external_client() {
         let (fabric, pod) = node_and_pod();

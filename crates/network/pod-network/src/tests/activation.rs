@@ -81,6 +81,7 @@ async fn retries_pod_that_is_not_listening_yet() {
     assert!(started_at.elapsed() < TIMEOUT / 2);
 }
 
+// Threat model: Connections waiting for scale from zero
 #[tokio::test(start_paused = true)]
 async fn pending_connections_are_limited_and_time_out() {
     let fabric = fabric();

@@ -187,6 +187,7 @@ async fn pod_resolves_own_hostname() {
     }
 }
 
+// Threat model: API floods
 #[tokio::test]
 async fn pods_are_identified_to_an_api_server_in_the_same_process() {
     use coracle_cri::network::v1::{HostRoute, SyncRequest};

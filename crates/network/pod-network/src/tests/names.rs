@@ -210,6 +210,7 @@ async fn forwards_external_names_to_node_nameservers() {
     assert_eq!(answer, (0, Some([192, 0, 2, 1])));
 }
 
+// Threat model: DNS queries; Hostile DNS queries
 #[tokio::test]
 async fn dns_flood_does_not_starve_other_pods() {
     let (fabric, upstream) = with_upstream().await;
@@ -227,6 +228,7 @@ async fn dns_flood_does_not_starve_other_pods() {
     }
 }
 
+// Threat model: Hostile DNS queries
 #[tokio::test(start_paused = true)]
 async fn policies_are_evaluated_by_pod_address() {
     let (fabric, upstream) = with_upstream().await;

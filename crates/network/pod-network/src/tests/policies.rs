@@ -50,6 +50,7 @@ async fn enforces_latest_ingress_and_egress_policies() {
     assert!(friend.connect(to).await.is_ok());
 }
 
+// Threat model: Gateway policies
 #[tokio::test(start_paused = true)]
 async fn verdict_for_a_client_agrees_with_its_connection() {
     let fabric = fabric();
@@ -85,6 +86,7 @@ async fn policies_apply_to_service_endpoint() {
     }
 }
 
+// Threat model: Policy enforcement
 #[tokio::test(start_paused = true)]
 async fn new_pod_waits_for_policy_sync() {
     let fabric = fabric();

@@ -46,6 +46,7 @@ async fn node() -> (Fabric, mpsc::UnboundedReceiver<String>) {
     (fabric, requests)
 }
 
+// Threat model: Outbound proxies
 #[tokio::test]
 async fn only_external_connections_use_the_proxy() {
     let (fabric, mut requests) = node().await;
@@ -70,6 +71,7 @@ async fn only_external_connections_use_the_proxy() {
     assert!(error.ends_with("the node's proxy: CONNECT failed with status 403 Forbidden"), "{error}");
 }
 
+// Threat model: Outbound proxies
 #[tokio::test]
 async fn forwarded_requests_reveal_no_proxy_credentials_and_reach_no_other_host() {
     let (fabric, mut requests) = node().await;
@@ -95,6 +97,7 @@ async fn forwarded_requests_reveal_no_proxy_credentials_and_reach_no_other_host(
     }
 }
 
+// Threat model: Outbound proxies
 #[tokio::test]
 async fn network_policies_apply_to_the_destination_behind_the_proxy() {
     let (fabric, mut requests) = node().await;

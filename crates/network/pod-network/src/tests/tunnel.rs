@@ -240,6 +240,7 @@ async fn exchange_datagrams(a: &TestNode, b: &TestNode) {
     assert_eq!((response.from, response.bytes), (requested.local_addr(), long.into()));
 }
 
+// Threat model: Policy enforcement
 #[tokio::test]
 async fn destination_node_enforces_ingress_policy() {
     let ca = authority();
@@ -352,6 +353,7 @@ async fn dial_verifies_node_name() {
     assert!(matches!(refused, Err(Error::Unreachable { .. })), "{refused:?}");
 }
 
+// Threat model: Revoked nodes
 #[tokio::test]
 async fn rejects_deleted_node_key_after_name_reuse() {
     let ca = authority();

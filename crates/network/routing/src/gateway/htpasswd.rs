@@ -142,6 +142,7 @@ mod tests {
         Passwords::from_secret(&secret, kind).map(|passwords| (passwords.to_file(), passwords.ignored))
     }
 
+    // Threat model: Password hashing
     #[test]
     fn keeps_only_users_and_affordable_hashes() {
         let file = |text: &str| read(ReferenceKind::PasswordFile, &[(FILE, text), ("token", "{PLAIN}t")]);

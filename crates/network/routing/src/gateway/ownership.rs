@@ -82,6 +82,7 @@ mod tests {
             .collect()
     }
 
+    // Threat model: Host ownership
     #[test]
     fn editing_an_older_ingress_takes_nothing_over() {
         let tls = json!([{"hosts": ["x.test"], "secretName": "s"}]);
@@ -105,6 +106,7 @@ mod tests {
         }
     }
 
+    // Threat model: Host ownership
     #[test]
     fn a_wildcard_certificate_claims_no_hosts() {
         let tls = json!([{"hosts": ["*.x.test"], "secretName": "s"}]);

@@ -143,6 +143,7 @@ mod tests {
         }
     }
 
+    // Threat model: Expensive expressions
     #[test]
     fn rejects_expensive_patterns() {
         for pattern in ["(a{100}){100}", &"(a)".repeat(200), &"a".repeat(5000)] {

@@ -65,6 +65,7 @@ fn local_pods_replace_reported_endpoints() {
     }
 }
 
+// Threat model: Address spoofing
 #[test]
 fn policies_follow_local_addresses() {
     let ingress = json!([{"from": [{"podSelector": {"matchLabels": {"app": "friend"}}}]}]);

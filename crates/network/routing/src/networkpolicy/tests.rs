@@ -202,6 +202,7 @@ fn invalid_cidr_allows_nothing() {
     }
 }
 
+// Threat model: Blocked routing updates
 #[test]
 fn oversized_policy_allows_less_and_does_not_affect_others() {
     let extra: Vec<_> =

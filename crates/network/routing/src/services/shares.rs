@@ -111,6 +111,7 @@ mod tests {
         assert!(!NamespaceShares::of(&routing).try_replace("a", Some(&large), None));
     }
 
+    // Threat model: Routing state; Blocked routing updates
     #[test]
     fn a_namespace_loses_its_largest_services_first() {
         let mut services =

@@ -71,6 +71,7 @@ mod tests {
 
     use super::*;
 
+    // Threat model: Old logs
     #[test]
     fn namespace_loses_its_oldest_logs_that_are_not_in_use() {
         let root = tempfile::tempdir().unwrap();

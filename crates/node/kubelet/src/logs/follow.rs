@@ -364,6 +364,7 @@ mod tests {
         task.await.unwrap();
     }
 
+    // Threat model: Deep directories
     #[tokio::test]
     async fn huge_sparse_log_is_not_read_to_its_end() {
         let log = tempfile::NamedTempFile::new().unwrap();

@@ -260,6 +260,7 @@ mod tests {
         dir
     }
 
+    // Threat model: Log and traffic privacy
     #[test]
     fn lines_are_served_once_and_only_to_their_group() {
         let root = tempfile::tempdir().unwrap();
@@ -277,6 +278,7 @@ mod tests {
         mark(&dir, "../web").unwrap_err();
     }
 
+    // Threat model: Retained logs of applications; Log and traffic privacy
     #[test]
     fn groups_namespaces_and_the_node_are_limited() {
         let root = tempfile::tempdir().unwrap();

@@ -445,6 +445,7 @@ mod tests {
         assert!(matches!(error, Err(EnvError::NotUtf8 { .. })));
     }
 
+    // Threat model: Runaway guests
     #[test]
     fn rejects_oversized_environment() {
         let mut env = vec![json!({"name": "V0", "value": "0123456789"})];

@@ -149,6 +149,7 @@ mod tests {
 
     use super::*;
 
+    // Threat model: Pod files
     #[test]
     fn evicts_for_the_first_exceeded_limit() {
         let limited = |name: &str, limit: &str| json!({"name": name, "resources": {"limits": {"ephemeral-storage": limit}}});

@@ -172,6 +172,7 @@ mod tests {
         }
     }
 
+    // Threat model: Simulated containers
     #[test]
     fn checks_host_paths_only_in_a_private_node_root() {
         let mut private = Config::default();

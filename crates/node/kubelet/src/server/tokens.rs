@@ -139,6 +139,7 @@ mod tests {
         Json(json!({"status": {"authenticated": true, "allowed": allowed, "user": {"username": "scraper"}}}))
     }
 
+    // Threat model: Kubelet token reviews
     #[tokio::test(start_paused = true)]
     async fn invalid_tokens_do_not_delay_a_known_token() {
         let api: Router = Router::new().fallback(respond);
@@ -164,6 +165,7 @@ mod tests {
         assert!(reviewer.known.lock().is_empty());
     }
 
+    // Threat model: Kubelet tokens
     #[test]
     fn tokens_reach_only_endpoints_that_read() {
         assert_eq!(subresources(&Method::GET, "/metrics/cadvisor"), ["metrics"]);

@@ -290,6 +290,7 @@ mod tests {
         assert!(error.to_string().contains("apparent size"), "{error}");
     }
 
+    // Threat model: SQLite files
     #[test]
     fn databases_are_replaced_by_copies() {
         let dir = tempfile::tempdir().unwrap();

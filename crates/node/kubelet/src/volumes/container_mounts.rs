@@ -222,6 +222,7 @@ mod tests {
 
     use super::*;
 
+    // Threat model: File system escapes
     #[test]
     fn sub_path_cannot_escape_the_volume() {
         let temp = tempfile::tempdir().unwrap();

@@ -66,6 +66,7 @@ fn mount_at<'a>(mounts: &'a [NodeMount], path: &Path) -> Option<&'a NodeMount> {
 mod tests {
     use super::*;
 
+    // Threat model: Host paths in kind
     #[test]
     fn confines_host_paths_to_the_node_and_its_mounts() {
         let temp = tempfile::tempdir().unwrap();

@@ -234,6 +234,7 @@ mod tests {
         assert_eq!(all.map(|stores| stores.exists()), [false, true, true, false, true, true]);
     }
 
+    // Threat model: Applications with node-local stores
     #[test]
     fn new_applications_are_limited_per_namespace_and_node() {
         let dir = tempfile::tempdir().unwrap();

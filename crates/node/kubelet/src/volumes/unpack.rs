@@ -179,6 +179,7 @@ mod tests {
         unpack(tempfile::tempdir().unwrap().path(), &mut &archive.into_inner().unwrap()[..], bytes_max)
     }
 
+    // Threat model: Restored and replaced volumes; Volume restores
     #[test]
     fn hostile_archives_are_bounded() {
         for (kind, name, bytes_max, expected) in [
@@ -192,6 +193,7 @@ mod tests {
         }
     }
 
+    // Threat model: Volume restores
     #[test]
     fn databases_cannot_have_a_second_name() {
         // A guest can create such a symlink, but cannot follow it.

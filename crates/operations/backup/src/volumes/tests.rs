@@ -85,6 +85,7 @@ fn a_backup_for_other_keys_is_not_copied() {
     assert!(!store.can_copy(&manifest));
 }
 
+// Threat model: Deleted data
 #[test]
 fn recreated_namespace_has_no_backups() {
     let dir = tempfile::tempdir().unwrap();
@@ -125,6 +126,7 @@ fn backups_expire_once_their_claim_has_been_missing_for_30_days() {
     assert!(ClaimId::all_in(store.location()).unwrap().is_empty());
 }
 
+// Threat model: Volume backups in a directory
 #[test]
 fn namespace_cannot_use_more_space_than_remains_free() {
     let dir = tempfile::tempdir().unwrap();

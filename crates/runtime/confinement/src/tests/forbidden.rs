@@ -114,6 +114,7 @@ const HOST_DEPENDENT_ATTEMPTS: &[Attempt] = &[
     ("x32 call", |_| call!(0x4000_0000 | SYS_getpid)),
 ];
 
+// Threat model: Worker confinement
 #[test]
 fn confined_code_cannot_perform_forbidden_actions() {
     if let Some(case) = case() {

@@ -10,6 +10,7 @@ use seccompiler::{BpfProgram, SeccompAction, SeccompFilter};
 use super::in_child;
 use crate::{Level, Profile, Support, confine, die_with_parent, ignore_termination_signals, prepare_child};
 
+// Threat model: Worker confinement
 #[test]
 fn child_is_prepared() {
     in_child("setup::child_is_prepared", || {
@@ -40,6 +41,7 @@ fn other_layers_apply_without_seccomp() {
     });
 }
 
+// Threat model: Worker confinement
 #[test]
 fn worker_can_reopen_only_its_memory_files() {
     in_child("setup::worker_can_reopen_only_its_memory_files", || {

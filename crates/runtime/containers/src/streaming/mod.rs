@@ -229,6 +229,7 @@ async fn serve(io: BoxIo, session: Session, protocol: &NegotiatedProtocol) {
 mod tests {
     use super::*;
 
+    // Threat model: Streaming sessions
     #[tokio::test]
     async fn one_namespace_cannot_use_all_sessions() {
         let server = StreamingServer::new(CancellationToken::new());

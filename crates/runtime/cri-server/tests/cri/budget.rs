@@ -17,6 +17,7 @@ async fn limited_pod(node: &Node, bytes: i64) -> Pod<'_> {
     node.configured("p", |config| config.linux = linux).await
 }
 
+// Threat model: Memory-backed volumes
 #[tokio::test(flavor = "multi_thread")]
 async fn memory_volumes_count_against_the_pod_across_restarts() {
     let node = Node::start().await;
@@ -78,6 +79,7 @@ async fn concurrent_requests_share_the_initial_image() {
     assert_eq!(node.metric("container_processes").await, REQUESTS as u64);
 }
 
+// Threat model: Runaway guests
 #[tokio::test(flavor = "multi_thread")]
 async fn guest_that_only_returns_and_calls_the_host_can_be_stopped() {
     // wasmtime checks the epoch only in loops and at function entry. Unwinding this recursion takes hours.

@@ -24,6 +24,7 @@ async fn p3_command_uses_files_sockets_and_clocks() {
     assert_eq!(status.exit_code, 0);
 }
 
+// Threat model: Streams, futures, and tasks
 #[tokio::test(flavor = "multi_thread")]
 async fn p3_streams_futures_and_tasks_count_against_the_memory_limit() {
     for kind in ["streams", "futures", "tasks", "requests"] {

@@ -100,6 +100,7 @@ async fn exec_url(pod: &Pod<'_>, id: &str) -> String {
     pod.node.runtime.clone().exec(request).await.unwrap().into_inner().url
 }
 
+// Threat model: Other local users
 #[tokio::test(flavor = "multi_thread")]
 async fn streaming_url_is_single_use() {
     let node = Node::start().await;

@@ -112,6 +112,7 @@ async fn cleans_up_container_files() {
 }
 
 /// A malicious guest tries to reach the host and other containers through links.
+// Threat model: File system escapes
 #[tokio::test(flavor = "multi_thread")]
 async fn guest_cannot_escape_filesystem() {
     let node = Node::start().await;

@@ -428,6 +428,7 @@ fn change_bytes(data: &mut Vec<u8>, _: &[Vec<u8>], random: &mut Random) {
 }
 
 /// Corrupted modules and components.
+// Threat model: Malformed modules
 #[test]
 fn component() {
     let command = r#"
@@ -485,6 +486,7 @@ const SEQUENCE_BYTES: usize = 40;
 
 /// Calls every WASI 0.1 function with boundary pointers, lengths and descriptors. An input is one module with many
 /// sequences of calls. Each runs in a separate instance, because a trap ends it.
+// Threat model: Malformed modules
 #[test]
 fn calls() {
     let seed: Vec<u8> = (0..FUNCTIONS.len() as u8).flat_map(|function| [function; SEQUENCE_BYTES]).collect();
@@ -552,6 +554,7 @@ fn module_of(sequences: &[String]) -> Vec<u8> {
 }
 
 /// Valid modules that call WASI with arbitrary arguments.
+// Threat model: Malformed modules
 #[test]
 fn module() {
     let imports = wat::parse_str(format!("(module {})", imports())).unwrap();

@@ -395,6 +395,7 @@ async fn https_servers_are_verified() {
     }
 }
 
+// Threat model: Connection shedding
 #[tokio::test(flavor = "multi_thread")]
 async fn idle_connections_make_way_for_new_ones() {
     let node = Node::start().await;

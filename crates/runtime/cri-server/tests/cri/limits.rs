@@ -196,6 +196,7 @@ async fn assert_quota(node: &Node, ids: &[String], cpus: f64) {
     panic!("used {total} CPU seconds in {:?} with a quota of {cpus} CPUs", started_at.elapsed());
 }
 
+// Threat model: Guest code
 #[tokio::test(flavor = "multi_thread")]
 async fn cpu_quota_is_enforced_and_can_be_updated() {
     let _guard = CPU_LOCK.lock().await;
@@ -222,6 +223,7 @@ async fn cpu_quota_is_enforced_and_can_be_updated() {
     node.stop_container(&id, 0).await;
 }
 
+// Threat model: Host calls
 #[tokio::test(flavor = "multi_thread")]
 async fn sql_counts_against_the_cpu_quota() {
     let _guard = CPU_LOCK.lock().await;
@@ -241,6 +243,7 @@ async fn sql_counts_against_the_cpu_quota() {
     assert_eq!(node.exited(&id).await.exit_code, 137);
 }
 
+// Threat model: Host calls
 #[tokio::test(flavor = "multi_thread")]
 async fn sql_is_subject_to_cpu_shares() {
     let _guard = CPU_LOCK.lock().await;

@@ -21,6 +21,7 @@ async fn script_output(node: &Node, id: &str, script: &str) -> String {
     format!("{}{}", String::from_utf8(done.stdout).unwrap(), String::from_utf8(done.stderr).unwrap())
 }
 
+// Threat model: File modes
 #[tokio::test(flavor = "multi_thread")]
 async fn enforces_file_modes() {
     use std::os::unix::fs::PermissionsExt as _;

@@ -132,6 +132,7 @@ async fn profile_covers_instances_that_start_later() {
     }
 }
 
+// Threat model: Profiles and traps
 #[tokio::test(flavor = "multi_thread")]
 async fn profile_ends_with_its_client_or_its_container() {
     let node = Node::start().await;

@@ -230,6 +230,7 @@ async fn long_stream_does_not_stall_a_pod_that_fits_one_instance() {
     .await;
 }
 
+// Threat model: Forged probes and schemes
 #[tokio::test(flavor = "multi_thread")]
 async fn only_the_kubelets_probes_skip_the_queue() {
     with_guests(&[P2, P3], &[(CONCURRENCY, "1"), ("http.coracle.dev/backlog", "0")], 0, async |pod, _| {
@@ -244,6 +245,7 @@ async fn only_the_kubelets_probes_skip_the_queue() {
     .await;
 }
 
+// Threat model: Forged probes and schemes
 #[tokio::test(flavor = "multi_thread")]
 async fn only_a_gateway_can_set_the_scheme() {
     with_guests(&[P2, P3], &[], 0, async |pod, _| {

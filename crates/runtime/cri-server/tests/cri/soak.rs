@@ -82,6 +82,7 @@ fn resource_usage() -> (usize, u64) {
     (files, pages)
 }
 
+// Threat model: Runaway guests
 #[tokio::test(flavor = "multi_thread")]
 async fn hostile_guests_do_not_affect_others() {
     let duration =

@@ -71,6 +71,7 @@ fn creating_streams(streams: u32, turns: u32) -> String {
     )
 }
 
+// Threat model: Host call arguments
 #[tokio::test(flavor = "multi_thread")]
 async fn arguments_can_be_as_large_as_the_memory() {
     // The second exceeds wasmtime's default of 128 MiB.
@@ -80,6 +81,7 @@ async fn arguments_can_be_as_large_as_the_memory() {
     }
 }
 
+// Threat model: Host call arguments
 #[tokio::test(flavor = "multi_thread")]
 async fn arguments_that_share_their_data_cannot_exceed_the_memory_limit() {
     let status = run_with_limit(&passing_its_memory(17, 2), 32).await;
@@ -87,6 +89,7 @@ async fn arguments_that_share_their_data_cannot_exceed_the_memory_limit() {
     assert!(status.message.contains("too much data"), "{}", status.message);
 }
 
+// Threat model: Streams, futures, and tasks
 #[tokio::test(flavor = "multi_thread")]
 async fn streams_are_bounded_within_a_turn_and_charged_after_it() {
     // A stream costs 3 KiB. Half of the limit is available within one turn.

@@ -158,6 +158,7 @@ async fn check_pages(context: &Arc<Context>) {
     assert!(names(&collection).await.is_empty());
 }
 
+// Threat model: Blobs
 #[tokio::test]
 async fn stores_objects_in_a_volume() {
     let (context, volume) = with_volume();
@@ -165,6 +166,7 @@ async fn stores_objects_in_a_volume() {
     assert!(volume.join("blobs/a/empty").is_file());
 }
 
+// Threat model: Blobs
 #[tokio::test]
 async fn stores_objects_in_s3() {
     let Some(server) = SeaweedFs::start().await else { return };

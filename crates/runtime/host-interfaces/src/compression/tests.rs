@@ -65,6 +65,7 @@ async fn streams_round_trip_and_reject_corrupt_data() {
     assert_eq!(context.budget().used(Resource::Memory), 0);
 }
 
+// Threat model: Cryptography and compression
 #[tokio::test]
 async fn compression_is_bounded() {
     let text = text(300);
@@ -91,6 +92,7 @@ async fn compression_is_bounded() {
 }
 
 /// A panic on a blocking thread would be reported as a canceled operation.
+// Threat model: Cryptography and compression
 #[tokio::test]
 async fn brotli_reports_each_failed_allocation() {
     let text = text(100);
@@ -104,6 +106,7 @@ async fn brotli_reports_each_failed_allocation() {
     }
 }
 
+// Threat model: Cryptography and compression
 #[tokio::test]
 async fn decompression_charges_the_window_that_the_data_requests() {
     // The header of a Zstandard frame with a window of 64 MiB, and that of its first block.

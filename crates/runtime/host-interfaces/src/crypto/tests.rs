@@ -31,6 +31,7 @@ fn keys_survive_encoding_and_sign() {
     }
 }
 
+// Threat model: Cryptography and compression
 #[tokio::test]
 async fn cryptographic_work_is_bounded() {
     let context = Context::new(FakeContainer::new(""));
@@ -71,6 +72,7 @@ async fn cryptographic_work_is_bounded() {
     assert_eq!(context.budget().used(Resource::Memory), 0);
 }
 
+// Threat model: Cryptography and compression
 #[tokio::test]
 async fn hashers_and_ciphers_are_charged_and_bounded() {
     let context = Context::new(FakeContainer::new(""));
@@ -128,6 +130,7 @@ fn authenticated_ciphers_match_ring_however_the_input_is_split() {
     }
 }
 
+// Threat model: Cryptography and compression
 #[tokio::test]
 async fn abandoned_password_hash_stays_charged() {
     let context = Context::new(FakeContainer::new(""));

@@ -265,6 +265,7 @@ async fn message_that_cannot_be_stored_is_not_set_aside() {
     assert_eq!(list_set_aside(&context).await[0]["payloadBase64"], "/w==");
 }
 
+// Threat model: Guest TLS
 #[tokio::test]
 async fn verifies_the_broker_certificate_and_logs_in() {
     let Some(mut test) = Fixture::new() else { return };
@@ -325,6 +326,7 @@ async fn a_silent_broker_is_pinged_and_then_disconnected() {
     assert!(sent.ends_with(&[0xc0, 0]));
 }
 
+// Threat model: Hostile servers
 #[tokio::test]
 async fn large_mqtt_messages_wait_for_memory_unacknowledged() {
     let Some(mut test) = Fixture::new() else { return };
@@ -346,6 +348,7 @@ async fn large_mqtt_messages_wait_for_memory_unacknowledged() {
     assert_eq!(consume(&mut test.subscriber()).await, 1);
 }
 
+// Threat model: Spin manifests
 #[tokio::test]
 async fn rejects_unlisted_brokers_and_invalid_topics() {
     let context = Context::new(FakeContainer::new(""));

@@ -221,6 +221,7 @@ mod tests {
         }
     }
 
+    // Threat model: Telemetry
     #[test]
     fn bounds_oversized_spans() {
         let long = "é".repeat(VALUE_BYTES_MAX);

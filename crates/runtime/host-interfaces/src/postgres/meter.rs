@@ -223,6 +223,7 @@ mod tests {
         }
     }
 
+    // Threat model: Hostile servers
     #[test]
     fn hostile_server_cannot_exceed_the_memory_limit() {
         let cases: [(&[u8], usize, bool, &str); 5] = [

@@ -150,6 +150,7 @@ async fn converts_values_and_errors() {
     assert!(matches!(connection.execute("SELECT $1".into(), invalid).await, Err(Error::BadParameter(_))));
 }
 
+// Threat model: Reused connections
 #[tokio::test]
 async fn reused_connection_has_no_session_state() {
     let Some(server) = Server::start() else { return };
@@ -191,6 +192,7 @@ async fn verifies_the_server_certificate() {
     assert!(error.contains("certificate"), "{error}");
 }
 
+// Threat model: Hostile servers
 #[tokio::test]
 async fn results_stay_within_the_memory_limit() {
     let Some(server) = Server::start() else { return };

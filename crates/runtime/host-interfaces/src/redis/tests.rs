@@ -134,6 +134,7 @@ async fn runs_commands() {
     assert!(execute(&session, "NOPE").await.unwrap_err().to_string().starts_with("ERR unknown command"));
 }
 
+// Threat model: Reused connections
 #[tokio::test]
 async fn reuses_connections_without_leaking_state() {
     let Some(server) = Server::new().await else { return };
@@ -174,6 +175,7 @@ async fn reconnects_only_sessions_without_state() {
     assert_eq!(plain.get("n".into()).await, Ok(None));
 }
 
+// Threat model: Hostile servers
 #[tokio::test]
 async fn hostile_replies_stay_within_the_memory_limit() {
     for (reply, expected) in [

@@ -69,6 +69,7 @@ async fn explains_why_a_database_cannot_be_opened() {
     assert_eq!(Connection::open(context, &grants, "named").await.err(), Some(Error::AccessDenied));
 }
 
+// Threat model: SQL sandbox
 #[tokio::test]
 async fn sql_cannot_reach_other_files_or_lift_limits() {
     let (container, context) = container_with_volume("");
@@ -107,6 +108,7 @@ async fn sql_cannot_reach_other_files_or_lift_limits() {
     assert_eq!(run(&connection, "PRAGMA max_page_count").await.unwrap(), [[Value::Integer(1 << 18)]]);
 }
 
+// Threat model: SQL sandbox
 #[tokio::test]
 async fn sql_stays_within_the_memory_limit() {
     let (container, context) = container_with_volume("");
@@ -125,6 +127,7 @@ async fn sql_stays_within_the_memory_limit() {
     assert_eq!(container.budget().used(Resource::Memory), 0);
 }
 
+// Threat model: SQL sandbox
 #[tokio::test]
 async fn abandoned_statement_is_interrupted() {
     let (_container, context) = container_with_volume("");
@@ -162,6 +165,7 @@ async fn sqlite_is_compiled_with_only_the_offered_modules() {
     assert_eq!(run(&connection, &sql).await.unwrap(), [[Value::Text(expected.into())]]);
 }
 
+// Threat model: SQL sandbox
 #[tokio::test]
 async fn quadratic_searches_are_bounded() {
     let (_container, context) = container_with_volume("");
@@ -203,6 +207,7 @@ async fn dropped_connection_rolls_back_and_releases_its_lock() {
     assert_eq!(run(&second, "SELECT a FROM t").await.unwrap(), [[Value::Integer(2)]]);
 }
 
+// Threat model: SQLite files
 #[cfg(target_os = "linux")]
 #[test]
 fn journal_stays_in_a_directory_that_is_replaced_by_a_link() {
@@ -224,6 +229,7 @@ fn journal_stays_in_a_directory_that_is_replaced_by_a_link() {
     assert_eq!(std::fs::read_dir(&other).unwrap().count(), 0);
 }
 
+// Threat model: Databases
 #[test]
 fn databases_and_journals_count_against_the_volumes_quota() {
     use coracle_file_quota::{Quota, VolumeLimit, VolumeQuota};

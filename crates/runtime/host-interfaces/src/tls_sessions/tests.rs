@@ -45,6 +45,7 @@ fn connect(client: &Options, server: &Options, name: Option<&str>) -> Result<[Se
     Ok([client, server])
 }
 
+// Threat model: Guest TLS
 #[test]
 fn verifies_the_server_as_the_options_specify() {
     let server = peer("db.test");
@@ -114,6 +115,7 @@ fn failed_session_returns_its_alert_and_stays_failed() {
     assert!(server.process().is_err());
 }
 
+// Threat model: Guest TLS
 #[test]
 fn bounds_queues_and_sessions() {
     let [mut client, mut server] =

@@ -264,6 +264,7 @@ mod tests {
         assert_eq!(files.into_keys().collect::<Vec<_>>(), ["index.html"]);
     }
 
+    // Threat model: Packaged secrets
     #[test]
     fn leaves_out_hidden_ignored_and_outside_files() {
         for marker in [".git/HEAD", ".not-a-repository"] {

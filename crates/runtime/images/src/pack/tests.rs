@@ -166,6 +166,7 @@ async fn accepts_both_of_spins_layouts_with_a_layer_per_file() {
     }
 }
 
+// Threat model: Hostile layers
 #[tokio::test]
 async fn rejects_applications_that_reach_outside_their_artifact() {
     let store = Store::open(None).unwrap();
@@ -270,6 +271,7 @@ async fn rejects_sensitive_files_that_are_not_listed() {
     pack(&dir).await.unwrap();
 }
 
+// Threat model: Hostile uploads
 #[test]
 fn rejects_hostile_and_ambiguous_archives() {
     let entry = |name: &str, kind| {
@@ -319,6 +321,7 @@ async fn uploads_give_the_same_image_and_archives_take_a_share() {
     }
 }
 
+// Threat model: Image integrity
 #[tokio::test]
 async fn declared_sizes_are_verified_for_cached_blobs() {
     let store = Store::open(None).unwrap();

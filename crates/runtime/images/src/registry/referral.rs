@@ -29,6 +29,7 @@ fn is_same_server(from: &Uri, to: &Uri) -> bool {
 mod tests {
     use super::*;
 
+    // Threat model: Registry referrals
     #[test]
     fn registries_cannot_refer_to_host_local_services() {
         for (from, to, if_named, if_configured) in [

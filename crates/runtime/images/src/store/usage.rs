@@ -144,6 +144,7 @@ mod tests {
         assert!(usage.bytes <= file.metadata().unwrap().blocks() * 512);
     }
 
+    // Threat model: Registry blobs and uploads
     #[test]
     fn a_namespace_leaves_as_much_as_it_holds() {
         let mebibytes = |count: u64| Usage::of_bytes(count << 20);

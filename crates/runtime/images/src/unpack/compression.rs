@@ -125,6 +125,7 @@ mod tests {
         assert!(unpacked(&gzip[..gzip.len() - 20]).is_err());
     }
 
+    // Threat model: Hostile layers
     #[test]
     fn rejects_large_zstd_windows() {
         for (window_log, is_accepted) in [(25_u8, true), (26, false), (33, false)] {

@@ -65,6 +65,7 @@ impl Job for SendEntries {
     }
 }
 
+// Threat model: Hostile layers
 #[test]
 fn a_compromised_job_cannot_write_or_link_outside_the_root() {
     let dir = tempfile::tempdir().unwrap();
@@ -132,6 +133,7 @@ fn preserves_file_modes() {
     assert_eq!(modes, [0o755, 0o777, 0o777, 0o644, 0o400]);
 }
 
+// Threat model: Hostile layers
 #[test]
 fn rejects_malicious_layers_without_writing_outside_the_root() {
     let dir = tempfile::tempdir().unwrap();

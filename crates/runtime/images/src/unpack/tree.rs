@@ -360,6 +360,7 @@ mod tests {
     }
 
     /// With a scan of the directory for each whiteout, this would not end.
+    // Threat model: Hostile layers
     #[test]
     fn repeated_whiteouts_visit_each_entry_once() {
         const COUNT: usize = 30_000;

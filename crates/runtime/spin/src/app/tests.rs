@@ -103,6 +103,7 @@ fn rejects_what_cannot_be_honored() {
     }
 }
 
+// Threat model: Hostile layers
 #[test]
 fn rejects_component_ids_that_are_paths() {
     for id in ["..", "a/b", ""] {

@@ -177,6 +177,7 @@ mod tests {
 
     use super::*;
 
+    // Threat model: Host calls
     #[test]
     fn job_that_never_yields_is_held_to_the_limit() {
         let account = Arc::new(Account::new(0, Arc::default()));

@@ -228,6 +228,7 @@ mod tests {
         assert!(held.len() == 75 && held.iter().all(|(slot, _)| slot.is_ok()));
     }
 
+    // Threat model: Noisy neighbors
     #[test]
     fn kills_in_qos_order_and_never_for_a_lower_class() {
         let node = NodeAccount::new(Capacity { memory_bytes: 100, descriptors: 0, instances: 0 });

@@ -150,6 +150,7 @@ impl fmt::Write for BoundedName {
 mod tests {
     use super::*;
 
+    // Threat model: Profiles and traps
     #[test]
     fn names_are_readable_and_bounded() {
         let long = "é".repeat(SYMBOL_BYTES_MAX);
@@ -167,6 +168,7 @@ mod tests {
         }
     }
 
+    // Threat model: Profiles and traps
     #[test]
     fn excess_stacks_and_functions_keep_their_weight() {
         let mut stacks = CallStacks::default();

@@ -167,6 +167,7 @@ mod tests {
         while Duration::from_nanos(thread_cpu_ns() - before) < WORK {}
     }
 
+    // Threat model: Host calls
     #[tokio::test]
     async fn tasks_and_jobs_use_the_pod_quota() {
         for is_task in [true, false] {

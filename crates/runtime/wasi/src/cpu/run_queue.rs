@@ -154,6 +154,7 @@ mod tests {
         counts
     }
 
+    // Threat model: Guest code
     #[test]
     fn time_slices_are_proportional_to_shares() {
         for (threads, given) in [(1, &[1024, 512, 256][..]), (2, &[1024, 1024, 512, 512]), (1, &[100, 100])] {

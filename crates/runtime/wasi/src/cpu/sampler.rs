@@ -136,6 +136,7 @@ mod tests {
 
     use super::*;
 
+    // Threat model: Profiles and traps
     #[test]
     fn limits_concurrent_profiles() {
         let scheduler = CpuScheduler::new(&[], 1).unwrap();

@@ -360,6 +360,7 @@ mod tests {
         locks
     }
 
+    // Threat model: SQLite files
     #[tokio::test(start_paused = true)]
     async fn lock_ends_with_its_instance_and_pending_writes() {
         let file = NamedTempFile::new().unwrap();
@@ -383,6 +384,7 @@ mod tests {
         assert_eq!(locks.lock("db.lock").await, Ok(false));
     }
 
+    // Threat model: SQLite files
     #[tokio::test(start_paused = true)]
     async fn backup_runs_before_the_next_transaction() {
         let file = NamedTempFile::new().unwrap();

@@ -145,6 +145,7 @@ fn read(file: &OpenFile) -> node::Result<String> {
     Ok(String::from_utf8_lossy(&buffer[..count]).into_owned())
 }
 
+// Threat model: SQLite files
 #[test]
 fn private_files_are_out_of_every_guests_reach() {
     let host = Host::new();
@@ -288,6 +289,7 @@ fn image_files_are_copy_on_write() {
     assert!(image.join("etc/deep").exists());
 }
 
+// Threat model: Writable layer and current log
 #[test]
 fn writes_consume_quota_and_deletes_release_it() {
     let host = Host::new();
@@ -331,6 +333,7 @@ fn limits_the_number_of_directory_entries() {
     assert_eq!(here.create_link("x", "y"), Err(ErrorCode::InsufficientSpace));
 }
 
+// Threat model: File system escapes
 #[test]
 fn mounts_are_confined_to_their_source() {
     let host = Host::new();
@@ -484,6 +487,7 @@ fn invalid_offsets_sizes_and_names_fail_as_on_linux() {
     assert_eq!(guest.0.remove_file("tmp/."), Err(ErrorCode::IsDirectory));
 }
 
+// Threat model: Blobs
 #[test]
 fn capabilities_share_the_guests_mounts_and_quota() {
     use coracle_host_interfaces::files::Files as _;
@@ -508,6 +512,7 @@ fn capabilities_share_the_guests_mounts_and_quota() {
     assert_eq!(too_large.unwrap_err().kind(), io::ErrorKind::StorageFull);
 }
 
+// Threat model: Node-local key-value stores
 #[test]
 fn node_stores_are_hidden_and_share_a_quota() {
     let host = Host::new();
@@ -530,6 +535,7 @@ fn node_stores_are_hidden_and_share_a_quota() {
     second.set("b", &[0; 50_000]).unwrap();
 }
 
+// Threat model: Files on a claim
 #[test]
 fn all_mounts_of_a_volume_share_its_limit() {
     let host = Host::new();

@@ -400,6 +400,7 @@ mod tests {
         assert_eq!(account.memory_bytes(), 0);
     }
 
+    // Threat model: Noisy neighbors
     #[test]
     fn each_memory_takes_a_pool_slot() {
         let account = account(0);

@@ -167,6 +167,7 @@ impl Drop for ProcessGuard {
 mod tests {
     use super::*;
 
+    // Threat model: Runaway guests
     #[test]
     fn limits_processes_per_container() {
         let account = Arc::new(Account::new(0, Arc::default()));

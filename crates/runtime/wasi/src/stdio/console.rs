@@ -256,6 +256,7 @@ mod tests {
         assert_eq!(console.attach().unwrap_err(), "the container has exited");
     }
 
+    // Threat model: Runaway guests
     #[test]
     fn ignoring_backpressure_detaches_a_stalled_client() {
         let console = console();

@@ -195,6 +195,7 @@ mod tests {
         }
     }
 
+    // Threat model: Restored and replaced volumes
     #[test]
     fn repeated_restores_retain_a_bounded_number_of_volumes() {
         // Oldest first.

@@ -72,6 +72,7 @@ async fn proxy_reaches_names_cluster_ips_and_pod_ips() {
     cluster.until("curl -sS -x $PROXY http://web/", "connection refused").await;
 }
 
+// Threat model: Proxy for host processes
 #[test]
 fn proxy_requires_its_password_and_does_not_reach_the_host() {
     let Some(cluster) = start(&["--proxy-port=0"], &["curl"]) else { return };

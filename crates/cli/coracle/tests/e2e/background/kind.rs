@@ -149,6 +149,7 @@ async fn honors_nodes_port_mappings_and_mounts() {
     assert!(TcpStream::connect((addresses.first(), 30080)).is_err() && user.path("shared/file").exists());
 }
 
+// Threat model: Kubelet tokens
 #[test]
 fn behaves_as_kind_does() {
     let (Some(_), Some(_)) = (tool("kubectl"), tool("curl")) else { return };

@@ -82,6 +82,7 @@ fn previous_version_keeps_its_configuration() {
     }
 }
 
+// Threat model: Readmitted devices
 #[test]
 fn devices_keep_newer_applications_after_a_restore() {
     if !may_run("kept_versions::devices_keep_newer_applications_after_a_restore") {

@@ -133,6 +133,7 @@ fn servers(cluster: &Cluster, addresses: &[&str], first_url: &str) -> Vec<(Proce
     SERVERS.into_iter().zip(addresses).map(start).collect()
 }
 
+// Threat model: Revoked nodes
 #[test]
 fn devices_behind_nat_work_as_nodes() {
     if !may_run("devices_behind_nat_work_as_nodes") {

@@ -80,6 +80,7 @@ async fn an_operator_runs_with_leader_election_rbac_and_a_webhook() {
     assert!(cluster.try_sh(&size("third")).unwrap_err().to_string().contains("NotFound"));
 }
 
+// Threat model: Host command environment
 #[tokio::test]
 async fn the_kubeconfig_has_the_permissions_of_the_service_account() {
     let Some(kubectl) = tool("kubectl") else { return };

@@ -60,6 +60,7 @@ fn is_running(pid: &str) -> bool {
     stat.is_ok_and(|stat| !stat.contains(") Z "))
 }
 
+// Threat model: Host command environment
 #[tokio::test]
 async fn commands_get_the_pods_environment_and_volumes_but_not_the_runners() {
     let Some(cluster) = start(SHELL_RULES, &[]) else { return };
@@ -108,6 +109,7 @@ async fn the_service_accounts_files_are_readable_at_their_usual_path() {
     assert_eq!(cluster.sh("kubectl logs app"), "ca.crt\nnamespace\ntoken\n7\ndefault");
 }
 
+// Threat model: Host command rules
 #[tokio::test]
 async fn other_namespaces_cannot_run_the_command() {
     let Some(cluster) = start(SHELL_RULES, &[]) else { return };
@@ -124,6 +126,7 @@ async fn other_namespaces_cannot_run_the_command() {
     assert!(!marker.exists());
 }
 
+// Threat model: Host command rules
 #[test]
 fn only_ephemeral_clusters_on_loopback_run_commands() {
     let dir = tempfile::tempdir().unwrap();
@@ -141,6 +144,7 @@ fn only_ephemeral_clusters_on_loopback_run_commands() {
     }
 }
 
+// Threat model: Host command rules
 #[tokio::test]
 async fn exec_probes_hooks_and_input_require_an_opt_in() {
     let Some(cluster) = start(SHELL_RULES, &[]) else { return };
@@ -192,6 +196,7 @@ async fn commands_restart_and_get_sigterm_before_sigkill() {
     cluster.sh("kubectl delete pod stubborn --grace-period 1 --timeout 2m");
 }
 
+// Threat model: Host command descendants
 #[tokio::test]
 async fn no_descendant_outlives_its_container_or_a_killed_cluster() {
     let Some(cluster) = start(SHELL_RULES, &[]) else { return };
@@ -216,6 +221,7 @@ async fn no_descendant_outlives_its_container_or_a_killed_cluster() {
     eventually("the processes to exit", have_exited).await.unwrap();
 }
 
+// Threat model: Host command ports
 #[tokio::test]
 async fn the_pod_network_reaches_only_the_commands_own_ports() {
     let (Some(python), Some(_)) = (python_client(), tool("curl")) else { return };

@@ -24,6 +24,7 @@ const OVERHEAD_MIB: u64 = 40;
 /// Traps that indicate a mistake in the generated arguments, with which the host function never ran.
 const ABI_ERRORS: [&str; 5] = ["handle index", "not aligned", "discriminant", "out of bounds", "invalid utf"];
 
+// Threat model: Instances, handles, and host calls; Host call arguments
 #[tokio::test]
 async fn component_calls_stay_within_the_memory_limit() -> Result<()> {
     let (wasm, cases) = component::generate(time_per_case())?;
@@ -53,6 +54,7 @@ async fn component_calls_stay_within_the_memory_limit() -> Result<()> {
     Ok(())
 }
 
+// Threat model: Host call arguments
 #[tokio::test]
 async fn core_module_calls_stay_within_the_memory_limit() -> Result<()> {
     let subject = Subject::start(&core_module::generate(time_per_case())?).await?;

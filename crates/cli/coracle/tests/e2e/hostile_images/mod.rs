@@ -17,6 +17,7 @@ use crate::harness::{Cluster, IGNORE_DISK_USAGE, children_of, peak_memory_mib, s
 
 const DISK_MIB: u64 = 300;
 
+// Threat model: Job memory; Hostile uploads; Hostile layers
 #[tokio::test]
 async fn untrusted_input_is_processed_within_limits_and_only_while_it_is_needed() -> Result<()> {
     let cluster = Cluster::start().persistent().free_gateway_ports().await?;
@@ -55,6 +56,7 @@ async fn untrusted_input_is_processed_within_limits_and_only_while_it_is_needed(
     .await
 }
 
+// Threat model: Slow registries
 #[tokio::test]
 async fn a_slow_registry_does_not_block_the_same_layer_for_others() -> Result<()> {
     let cluster = Cluster::start().persistent().free_gateway_ports().await?;
@@ -76,6 +78,7 @@ async fn a_slow_registry_does_not_block_the_same_layer_for_others() -> Result<()
     .await
 }
 
+// Threat model: Node images
 #[tokio::test]
 async fn images_leave_disk_space_for_others_and_are_collected() -> Result<()> {
     let Some(builder) = Cluster::start().small_disk(DISK_MIB) else { return Ok(()) };

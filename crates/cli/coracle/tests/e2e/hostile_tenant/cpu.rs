@@ -18,6 +18,7 @@ const WINDOW: Duration = Duration::from_secs(3);
 /// The unit of the CPU times in `/proc`.
 const TICKS_PER_SECOND: f64 = 100.0;
 
+// Threat model: Worker CPU time
 #[tokio::test]
 async fn requests_and_limits_hold_across_workers_and_include_sql() -> Result<()> {
     let Some(_) = tool("taskset") else { return Ok(()) };

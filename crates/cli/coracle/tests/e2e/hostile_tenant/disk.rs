@@ -14,6 +14,7 @@ use crate::hostile_images::inputs::{Tenant, expanding_layer};
 
 const TOOLBOX: &str = "coracle.local/samples/toolbox";
 
+// Threat model: Disk reserve
 #[tokio::test]
 async fn deletions_work_on_a_full_disk_and_the_cluster_recovers() -> Result<()> {
     let Some(builder) = Cluster::start().small_disk(200) else { return Ok(()) };
@@ -43,6 +44,7 @@ async fn deletions_work_on_a_full_disk_and_the_cluster_recovers() -> Result<()> 
     staying.post("configmaps", &large).await.map(drop)
 }
 
+// Threat model: Pod storage
 #[tokio::test]
 async fn series_of_claims_leaves_space_for_other_namespaces() -> Result<()> {
     let Some(builder) = Cluster::start().small_disk(300) else { return Ok(()) };
@@ -77,6 +79,7 @@ async fn series_of_claims_leaves_space_for_other_namespaces() -> Result<()> {
     Ok(())
 }
 
+// Threat model: Projected volumes; Restored and replaced volumes
 #[tokio::test]
 async fn restores_and_projected_volumes_leave_space() -> Result<()> {
     let Some(builder) = Cluster::start().small_disk(300) else { return Ok(()) };

@@ -20,6 +20,7 @@ use crate::stolen_device::StolenDevice;
 
 const DISK_MIB: u64 = 400;
 
+// Threat model: Pod files; Resources
 #[tokio::test]
 async fn all_attacks_together_harm_only_the_attacker() -> Result<()> {
     let Some(builder) = Cluster::start().small_disk(DISK_MIB) else { return Ok(()) };

@@ -150,6 +150,7 @@ async fn rules_apply_per_container() {
     wait_for(&cluster, "describe pod unmatched", &coracle_image_rules::GUIDE.to_string()).await;
 }
 
+// Threat model: Simulated containers
 #[tokio::test]
 async fn simulation_hides_only_what_the_rule_allows() {
     let rules = "rules: [{images: ['*'], simulate: {}}]";
@@ -213,6 +214,7 @@ async fn image_name_and_user_checks_can_be_disabled() {
     }
 }
 
+// Threat model: Simulated containers
 #[tokio::test]
 async fn simulated_pods_give_no_access_to_the_host() {
     let Some(cluster) = start("rules: [{images: ['*'], simulate: {}}]") else { return };

@@ -53,6 +53,7 @@ async fn every_namespaced_kind_has_a_valid_seed() {
     }
 }
 
+// Threat model: Inflated objects
 #[tokio::test]
 async fn single_fields_cannot_exhaust_the_cluster() {
     let of_seed = |seed: Value| sites(&seed).into_iter().map(move |site| (seed.clone(), vec![site]));
@@ -64,6 +65,7 @@ async fn single_fields_cannot_exhaust_the_cluster() {
     run_all(cases.into_iter().take(count)).await;
 }
 
+// Threat model: Inflated objects
 #[tokio::test]
 async fn schema_fields_cannot_exhaust_the_cluster() {
     let subject = Subject::start().await;
@@ -95,6 +97,7 @@ async fn schema_fields_cannot_exhaust_the_cluster() {
     run_all(cases.into_iter()).await;
 }
 
+// Threat model: Inflated objects
 #[tokio::test]
 async fn pairs_of_fields_cannot_exhaust_the_cluster() {
     let seeds = seeds();
@@ -111,6 +114,7 @@ async fn pairs_of_fields_cannot_exhaust_the_cluster() {
     run_all(pairs.enumerate().take_while(|(index, _)| continues(*index)).map(|(_, case)| case)).await;
 }
 
+// Threat model: Projected volumes; Inflated objects
 #[tokio::test]
 async fn oversized_ingresses_and_volumes_get_an_event() {
     let hosts: Vec<_> = (0..6000).map(|n| json!({"host": format!("h{n}.test")})).collect();
@@ -132,6 +136,7 @@ async fn oversized_ingresses_and_volumes_get_an_event() {
         .await;
 }
 
+// Threat model: Inflated objects
 #[tokio::test]
 async fn oversized_pods_services_and_jobs_are_contained() {
     let object = |kind, name, key: &str, value| json!({"apiVersion": "v1", "kind": kind, "metadata": {"name": name}, key: value});
@@ -156,6 +161,7 @@ async fn oversized_pods_services_and_jobs_are_contained() {
     assert_events(&objects, &expected).await;
 }
 
+// Threat model: Pending and finished pods
 #[tokio::test]
 async fn workloads_of_a_namespace_share_the_limit_on_pending_pods() {
     let subject = Subject::start().await;
@@ -198,6 +204,7 @@ async fn workloads_of_a_namespace_share_the_limit_on_pending_pods() {
     subject.observe(work).await.unwrap();
 }
 
+// Threat model: Inflated objects
 #[tokio::test]
 async fn defaults_cannot_inflate_a_custom_resource() {
     let subject = Subject::start().await;
@@ -208,6 +215,7 @@ async fn defaults_cannot_inflate_a_custom_resource() {
     assert!(error.contains("lists contain more than 100000 objects"), "{error}");
 }
 
+// Threat model: Unreadable objects
 #[tokio::test]
 async fn extreme_times_are_never_stored() -> Result<()> {
     let cluster = Cluster::shared();
@@ -232,6 +240,7 @@ async fn extreme_times_are_never_stored() -> Result<()> {
     Ok(())
 }
 
+// Threat model: Inflated objects
 #[tokio::test]
 async fn the_largest_object_can_be_marked_for_deletion() {
     let subject = Subject::with_agents(0).await;

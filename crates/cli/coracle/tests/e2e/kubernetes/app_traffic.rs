@@ -29,6 +29,7 @@ roleRef: {kind: Role, name: web}
 subjects: [{kind: User, name: ann}]
 ";
 
+// Threat model: Log and traffic privacy
 #[tokio::test]
 async fn sums_gateways_and_reveals_only_the_applications_own_requests() -> Result<()> {
     let cluster = Cluster::start().agents(2).free_gateway_ports().await?;

@@ -179,6 +179,7 @@ async fn deploys_updates_rolls_back_and_deletes() -> Result<()> {
     Ok(())
 }
 
+// Threat model: Failed releases
 #[tokio::test]
 async fn failures_leave_the_running_version_untouched() -> Result<()> {
     let cluster = Cluster::shared();
@@ -331,6 +332,7 @@ async fn release_with_server_errors_fails() -> Result<()> {
     Ok(())
 }
 
+// Threat model: Failed releases
 #[tokio::test]
 async fn concurrent_changes_do_not_mix() -> Result<()> {
     let cluster = Cluster::shared();
@@ -412,6 +414,7 @@ async fn waiting_does_not_wake_an_idle_application() -> Result<()> {
     Ok(())
 }
 
+// Threat model: Log and traffic privacy
 #[tokio::test]
 async fn logs_outlive_pods_but_not_the_application() -> Result<()> {
     let cluster = Cluster::shared();
@@ -454,6 +457,7 @@ async fn edits_key_value_data() -> Result<()> {
     Ok(())
 }
 
+// Threat model: App permissions
 #[tokio::test]
 async fn requests_have_only_the_callers_permissions() -> Result<()> {
     let cluster = Cluster::shared();
@@ -522,6 +526,7 @@ async fn requests_have_only_the_callers_permissions() -> Result<()> {
     Ok(())
 }
 
+// Threat model: App permissions
 #[tokio::test]
 async fn single_app_user_cannot_escalate() -> Result<()> {
     let cluster = Cluster::start().await?;

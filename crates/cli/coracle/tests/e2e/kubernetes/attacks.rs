@@ -164,6 +164,7 @@ impl Target {
     }
 }
 
+// Threat model: Authorization bypass
 #[tokio::test]
 async fn crafted_paths_and_headers_grant_no_access() -> Result<()> {
     let target = Target::start(0).await?;
@@ -217,6 +218,7 @@ async fn crafted_paths_and_headers_grant_no_access() -> Result<()> {
     Ok(())
 }
 
+// Threat model: Metrics scrapes
 #[tokio::test]
 async fn monitoring_token_reads_only_metrics() -> Result<()> {
     let target = Target::start(1).await?;
@@ -284,6 +286,7 @@ async fn monitoring_token_reads_only_metrics() -> Result<()> {
     Ok(())
 }
 
+// Threat model: API floods
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn floods_and_slow_clients_do_not_affect_others() -> Result<()> {
     let target = Target::start(0).await?;
@@ -325,6 +328,7 @@ async fn floods_and_slow_clients_do_not_affect_others() -> Result<()> {
     Ok(())
 }
 
+// Threat model: Forged credentials
 #[tokio::test]
 async fn rejects_foreign_tokens_and_certificates() -> Result<()> {
     let target = Target::start(0).await?;
@@ -386,6 +390,7 @@ async fn rejects_foreign_tokens_and_certificates() -> Result<()> {
     Ok(())
 }
 
+// Threat model: Pod tokens
 #[tokio::test]
 async fn pods_and_nodes_access_only_their_resources() -> Result<()> {
     let target = Target::start(1).await?;
@@ -454,6 +459,7 @@ spec:
     Ok(())
 }
 
+// Threat model: Node certificates
 #[tokio::test]
 async fn node_certificates_do_not_pass_as_servers() -> Result<()> {
     let pki = Pki::load_or_create(None)?;
@@ -476,6 +482,7 @@ async fn read_status(mut stream: TlsStream<TcpStream>) -> Result<u16> {
     Ok(std::str::from_utf8(&start[9..])?.parse()?)
 }
 
+// Threat model: API request bodies and responses; Slow API clients
 #[tokio::test]
 async fn request_bodies_are_limited_per_client() -> Result<()> {
     let target = Target::start(0).await?;
@@ -495,6 +502,7 @@ async fn request_bodies_are_limited_per_client() -> Result<()> {
     Ok(())
 }
 
+// Threat model: API floods
 #[tokio::test]
 async fn connection_floods_do_not_lock_out_users_at_the_same_address() -> Result<()> {
     let builder = Cluster::start().agents(0).flag("--max-connections-per-client=4");
@@ -521,6 +529,7 @@ async fn connection_floods_do_not_lock_out_users_at_the_same_address() -> Result
     Ok(())
 }
 
+// Threat model: Stolen node keys
 #[tokio::test]
 async fn nodes_get_tokens_only_for_audiences_of_their_pods() -> Result<()> {
     let target = Target::start(0).await?;
@@ -553,6 +562,7 @@ async fn nodes_get_tokens_only_for_audiences_of_their_pods() -> Result<()> {
     Ok(())
 }
 
+// Threat model: Registry floods
 #[tokio::test]
 async fn stalled_registry_requests_are_limited_per_client() -> Result<()> {
     let target = Target::start_permissive(0).await?;
@@ -568,6 +578,7 @@ async fn stalled_registry_requests_are_limited_per_client() -> Result<()> {
     Ok(())
 }
 
+// Threat model: Slow API clients
 #[tokio::test]
 async fn long_running_requests_buffer_no_body() -> Result<()> {
     let target = Target::start_permissive(0).await?;
@@ -584,6 +595,7 @@ async fn long_running_requests_buffer_no_body() -> Result<()> {
     Ok(())
 }
 
+// Threat model: API request bodies and responses; Slow API clients
 #[tokio::test]
 async fn unread_responses_are_limited_per_client() -> Result<()> {
     let target = Target::start_permissive(0).await?;
@@ -598,6 +610,7 @@ async fn unread_responses_are_limited_per_client() -> Result<()> {
     Ok(())
 }
 
+// Threat model: Slow API clients
 #[tokio::test]
 async fn unread_watches_and_writes_count_toward_the_limit() -> Result<()> {
     let target = Target::start_permissive(0).await?;
@@ -624,6 +637,7 @@ async fn unread_watches_and_writes_count_toward_the_limit() -> Result<()> {
     Ok(())
 }
 
+// Threat model: Watches and streams
 #[tokio::test]
 async fn open_streams_are_limited_per_client() -> Result<()> {
     let target = Target::start_permissive(1).await?;
@@ -663,6 +677,7 @@ fn count_status(responses: &[Response<Incoming>], status: u16) -> usize {
     responses.iter().filter(|response| response.status() == status).count()
 }
 
+// Threat model: Slow API clients
 #[tokio::test]
 async fn stalled_bodies_hold_no_seats() -> Result<()> {
     let target = Target::start(0).await?;
@@ -687,6 +702,7 @@ async fn stalled_bodies_hold_no_seats() -> Result<()> {
     Ok(())
 }
 
+// Threat model: Registry floods
 #[tokio::test]
 async fn unread_challenges_do_not_block_registry_logins() -> Result<()> {
     let target = Target::start(0).await?;

@@ -14,6 +14,7 @@ const EXIT_CODE: &str = "/status/containerStatuses/0/state/terminated/exitCode";
 const NGINX: &str = "coracle.local/samples/nginx:latest";
 
 /// The cases share one namespace, and with it a worker.
+// Threat model: Built-in curl
 #[tokio::test]
 async fn behave_like_the_images_that_they_replace() -> Result<()> {
     let cluster = Cluster::shared();

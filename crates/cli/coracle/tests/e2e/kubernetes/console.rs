@@ -202,6 +202,7 @@ async fn server_status_needs_permission_but_no_quorum() -> Result<()> {
     Ok(())
 }
 
+// Threat model: Console sessions
 #[tokio::test]
 async fn login_code_is_single_use_across_servers_and_cannot_escalate() -> Result<()> {
     let cluster = Cluster::start().servers(2).agents(0).await?;
@@ -308,6 +309,7 @@ async fn gateway_requests_appear_in_route_history() -> Result<()> {
     Ok(())
 }
 
+// Threat model: Console sessions
 #[tokio::test]
 async fn pod_content_never_shares_console_origin() -> Result<()> {
     let cluster = Cluster::shared();

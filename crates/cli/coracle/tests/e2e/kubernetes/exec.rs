@@ -261,6 +261,7 @@ async fn the_python_clients_streams() -> Result<()> {
 }
 
 /// As in kube-apiserver, read access does not allow exec, however the stream is opened.
+// Threat model: Privilege escalation
 #[tokio::test]
 async fn read_permission_does_not_allow_exec() -> Result<()> {
     let Some(program) = tool("kubectl") else { return Ok(()) };

@@ -180,6 +180,7 @@ async fn every_node_serves_an_ingress_until_it_is_deleted() -> Result<()> {
     Ok(())
 }
 
+// Threat model: Gateway Secrets
 #[tokio::test]
 async fn new_certificate_applies_immediately_without_exposing_other_secrets() -> Result<()> {
     let cluster = Cluster::start().free_gateway_ports().await?;
@@ -307,6 +308,7 @@ async fn node_failure_loses_no_requests() -> Result<()> {
     Ok(())
 }
 
+// Threat model: Gateway policies
 #[tokio::test]
 async fn network_policies_apply_to_client() -> Result<()> {
     let cluster = Cluster::start().agents(2).free_gateway_ports().await?;
@@ -463,6 +465,7 @@ async fn older_canary_with_weight_zero_gets_only_selected_requests() -> Result<(
     Ok(())
 }
 
+// Threat model: Gateway Secrets
 #[tokio::test]
 async fn basic_authentication_copies_only_hashes_and_fails_closed() -> Result<()> {
     let cluster = Cluster::start().free_gateway_ports().await?;
@@ -502,6 +505,7 @@ async fn basic_authentication_copies_only_hashes_and_fails_closed() -> Result<()
     Ok(())
 }
 
+// Threat model: Gateway policies
 #[tokio::test]
 async fn network_policies_apply_to_auth_url() -> Result<()> {
     let cluster = Cluster::shared();

@@ -204,6 +204,7 @@ async fn a_crashing_container_is_restarted_with_back_off() -> Result<()> {
     Ok(())
 }
 
+// Threat model: Runaway guests
 #[tokio::test]
 async fn kills_spinning_guest_without_affecting_others() -> Result<()> {
     let cluster = Cluster::start().await?;

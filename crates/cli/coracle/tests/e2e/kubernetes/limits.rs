@@ -109,6 +109,7 @@ async fn long_lists_do_not_stall_server() -> Result<()> {
     Ok(())
 }
 
+// Threat model: API requests
 #[tokio::test]
 async fn saturated_priority_level_does_not_block_others() -> Result<()> {
     let cluster = Cluster::start().agents(0).await?;

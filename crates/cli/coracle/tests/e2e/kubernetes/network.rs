@@ -243,6 +243,7 @@ async fn node_port_conflict_emits_event() -> Result<()> {
     Ok(())
 }
 
+// Threat model: Service proxy
 #[tokio::test]
 async fn service_proxy_cannot_reach_host_loopback() -> Result<()> {
     let cluster = Cluster::shared();

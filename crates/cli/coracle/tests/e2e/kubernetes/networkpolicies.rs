@@ -79,6 +79,7 @@ async fn only(cluster: &Cluster, address: &str, allowed: &[&str]) -> Result<()> 
     Ok(())
 }
 
+// Threat model: Policy enforcement
 #[tokio::test]
 async fn policies_control_pod_connectivity() -> Result<()> {
     let cluster = Cluster::start().agents(2).await?;

@@ -144,6 +144,7 @@ spec:
     Ok(())
 }
 
+// Threat model: Host access
 #[tokio::test]
 async fn host_network_requires_node_opt_in() -> Result<()> {
     let pod = |name: &str, also: &str| {

@@ -62,6 +62,7 @@ async fn json_responses_end_with_one_newline() -> Result<()> {
     Ok(())
 }
 
+// Threat model: Unreadable objects
 #[tokio::test]
 async fn deeply_nested_custom_resources_can_be_read_updated_and_deleted() -> Result<()> {
     let cluster = Cluster::shared();
@@ -122,6 +123,7 @@ async fn deeply_nested_custom_resources_can_be_read_updated_and_deleted() -> Res
     Ok(())
 }
 
+// Threat model: Unreadable objects
 #[tokio::test]
 async fn managed_fields_cannot_make_a_built_in_object_unreadable() -> Result<()> {
     let cluster = Cluster::shared();

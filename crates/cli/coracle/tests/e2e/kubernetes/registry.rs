@@ -156,6 +156,7 @@ async fn waits_for(cluster: &Cluster, pod: &str, reason: &str) -> Result<()> {
     .await
 }
 
+// Threat model: Private images
 #[tokio::test]
 async fn pulls_from_private_registry_with_pull_secret() -> Result<()> {
     let Some(registry) = DockerRegistry::start().await? else { return Ok(()) };
@@ -213,6 +214,7 @@ async fn pulls_from_private_registry_with_pull_secret() -> Result<()> {
     Ok(())
 }
 
+// Threat model: Private images
 #[tokio::test]
 async fn another_registry_cannot_claim_a_cached_private_layer() -> Result<()> {
     let Some(private) = DockerRegistry::start().await? else { return Ok(()) };
@@ -389,6 +391,7 @@ async fn http(host: &str, method: &str, path: &str, kind: Option<&str>, body: &[
     Ok(response)
 }
 
+// Threat model: Image integrity
 #[tokio::test]
 async fn pulls_are_deduplicated_resumed_and_verified() -> Result<()> {
     let Some(registry) = DockerRegistry::start().await? else { return Ok(()) };
@@ -454,6 +457,7 @@ async fn pulls_are_deduplicated_resumed_and_verified() -> Result<()> {
     Ok(())
 }
 
+// Threat model: Registry access
 #[tokio::test]
 async fn image_pushed_to_builtin_registry_runs_on_every_node() -> Result<()> {
     let cluster = Cluster::start().agents(2).await?;
@@ -548,6 +552,7 @@ async fn server_fetches_blobs_from_peer() -> Result<()> {
 const P256_PREFIX: &[u8] =
     b"\x30\x59\x30\x13\x06\x07\x2a\x86\x48\xce\x3d\x02\x01\x06\x08\x2a\x86\x48\xce\x3d\x03\x01\x07\x03\x42\x00";
 
+// Threat model: Image integrity
 #[tokio::test]
 async fn mirrors_and_signatures_are_configured_by_files() -> Result<()> {
     use ring::signature::{ECDSA_P256_SHA256_ASN1_SIGNING, EcdsaKeyPair, KeyPair as _};

@@ -28,6 +28,7 @@ async fn curl(cluster: &Cluster, arguments: &[&str]) -> Result<Option<(u16, Stri
     Ok(Some((code.parse()?, body.to_owned())))
 }
 
+// Threat model: Anonymous API access
 #[tokio::test]
 async fn anonymous_user_reads_only_health_and_version() -> Result<()> {
     let cluster = Cluster::shared();
@@ -49,6 +50,7 @@ async fn anonymous_user_reads_only_health_and_version() -> Result<()> {
     Ok(())
 }
 
+// Threat model: Forged credentials
 #[tokio::test]
 async fn rejects_invalid_tokens_and_ignores_identity_headers() -> Result<()> {
     let cluster = Cluster::shared();
@@ -67,6 +69,7 @@ async fn rejects_invalid_tokens_and_ignores_identity_headers() -> Result<()> {
     Ok(())
 }
 
+// Threat model: Other local users
 #[tokio::test]
 async fn files_have_owner_only_permissions() -> Result<()> {
     use std::os::unix::fs::PermissionsExt as _;

@@ -80,6 +80,7 @@ async fn gateway(cluster: &Cluster) -> Result<SocketAddr> {
     .await
 }
 
+// Threat model: Host ownership
 #[tokio::test]
 async fn hosts_and_certificates_stay_with_the_first_namespace() -> Result<()> {
     let cluster = Cluster::start().free_gateway_ports().await?;
@@ -110,6 +111,7 @@ async fn hosts_and_certificates_stay_with_the_first_namespace() -> Result<()> {
     Ok(())
 }
 
+// Threat model: Port ownership
 #[tokio::test]
 async fn services_cannot_take_the_gateways_port() -> Result<()> {
     let port = TcpListener::bind("0.0.0.0:0")?.local_addr()?.port();

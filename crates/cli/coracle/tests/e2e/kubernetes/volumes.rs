@@ -200,6 +200,7 @@ spec:
     Ok(())
 }
 
+// Threat model: Host access
 #[tokio::test]
 async fn host_path_requires_node_opt_in() -> Result<()> {
     let host = tempfile::tempdir()?;

@@ -44,6 +44,7 @@ async fn the_first_server_rejoins_after_its_store_is_wiped() -> Result<()> {
     Ok(())
 }
 
+// Threat model: Corrupt data
 #[tokio::test]
 async fn a_corrupt_value_is_repaired_from_the_other_servers() -> Result<()> {
     let mut trio = Trio::new()?;

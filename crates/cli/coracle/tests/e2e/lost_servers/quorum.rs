@@ -10,6 +10,7 @@ use crate::harness::{TIMEOUT, coracle, try_client_of};
 const UPGRADE_STATUS: &str = "/apis/upgrade.coracle.dev/v1alpha1/machineupgrades/server-m";
 const WATCH: &str = "/api/v1/configmaps?watch=true&resourceVersion=0";
 
+// Threat model: Cluster reset
 #[tokio::test]
 async fn a_survivor_reports_quorum_loss_and_is_reset() -> Result<()> {
     let mut trio = Trio::new()?;

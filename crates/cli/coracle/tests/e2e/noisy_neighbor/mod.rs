@@ -35,6 +35,7 @@ const PODS: [(&str, &str, &str); 9] = [
     ("spin", "coracle.local/samples/spin", r#""running""#),
 ];
 
+// Threat model: Noisy neighbors
 #[tokio::test]
 async fn application_is_unaffected_by_a_hostile_namespace() -> Result<()> {
     let cluster = Cluster::machines();

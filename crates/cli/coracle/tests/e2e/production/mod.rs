@@ -158,6 +158,7 @@ fn deploy_from_ci(laptop: &Machine) {
     laptop.until(&status_of(&format!("-H 'Authorization: Bearer {token}' {url}")), "401");
 }
 
+// Threat model: Console sessions; API host
 #[test]
 fn only_servers_serve_the_api_host() {
     let Some(_) = tool("kubectl") else { return };
@@ -243,6 +244,7 @@ fn only_servers_serve_the_api_host() {
     server.until("cat audit.log", r#""sourceIPs":["192.0.2.100"]"#);
 }
 
+// Threat model: API host
 #[test]
 fn server_without_a_domain_works_from_other_machines() {
     let Some(internet) = Internet::start("server_without_a_domain_works_from_other_machines") else { return };

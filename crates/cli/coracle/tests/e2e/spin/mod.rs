@@ -87,6 +87,7 @@ const EXCHANGES: &[(&str, &str)] = &[
     ("/async/?llm", "the application failed"),
 ];
 
+// Threat model: Spin manifests
 #[test]
 fn components_get_what_the_manifest_grants() {
     let Some(machine) = Cluster::shared_with_tools() else { return };

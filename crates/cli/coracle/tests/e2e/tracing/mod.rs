@@ -41,6 +41,7 @@ trigger.http = [{ route = "/...", component = "front" }]
 component.front = { source = "p3.wasm", key_value_stores = ["default"], allowed_outbound_hosts = ["http://stock"] }
 "#;
 
+// Threat model: Telemetry
 #[tokio::test]
 async fn receiver_shows_complete_traces_and_pod_logs() -> Result<()> {
     let Some(receiver) = Receiver::start().await? else { return Ok(()) };
@@ -127,6 +128,7 @@ async fn receiver_shows_complete_traces_and_pod_logs() -> Result<()> {
     Ok(())
 }
 
+// Threat model: Telemetry
 #[tokio::test]
 async fn stalled_collector_does_not_block_pods() -> Result<()> {
     // Logs go to a port that never responds, and spans to a Service that accepts any request.

@@ -127,6 +127,7 @@ async fn up_is_upgraded_with_its_node() -> Result<()> {
     Ok(())
 }
 
+// Threat model: Upgrades
 #[tokio::test]
 async fn a_cluster_is_upgraded_in_waves_and_rolled_back() -> Result<()> {
     let Some(_) = tool("minisign") else { return Ok(()) };
@@ -213,6 +214,7 @@ async fn a_cluster_is_upgraded_in_waves_and_rolled_back() -> Result<()> {
     cluster.until_object(POD, is_back).await.map(drop)
 }
 
+// Threat model: Upgrades
 #[tokio::test]
 async fn standalone_machine_upgrades_from_file_and_restores_data() -> Result<()> {
     let Some(_) = tool("minisign") else { return Ok(()) };

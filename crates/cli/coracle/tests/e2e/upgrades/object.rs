@@ -70,6 +70,7 @@ async fn the_controller_upgrades_its_own_server_and_the_others() -> Result<()> {
     Ok(())
 }
 
+// Threat model: Upgrades
 #[tokio::test]
 async fn a_device_reads_and_reports_only_its_own_upgrade() -> Result<()> {
     let cluster = Cluster::machines();

@@ -160,6 +160,7 @@ fn pod_addresses(pod: &Value) -> Vec<&str> {
 mod tests {
     use super::*;
 
+    // Threat model: Static pods of devices
     #[test]
     fn mirror_pod_names_end_in_the_node_name() {
         for (node, pod, is_allowed) in [

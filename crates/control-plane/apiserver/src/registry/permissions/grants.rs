@@ -192,6 +192,7 @@ fn go_list(values: &[String]) -> String {
 mod tests {
     use super::*;
 
+    // Threat model: Privilege escalation
     #[test]
     fn denial_lists_missing_permissions() {
         let rule = |verb: &str| Rule {

@@ -51,6 +51,7 @@ fn assert_corrupt(result: Result<Value, Status>, reason: &str) {
     assert!(failure::is_corrupt_object(&status), "{status}");
 }
 
+// Threat model: Corrupt data
 #[tokio::test]
 async fn reads_that_cover_a_corrupt_object_fail() {
     let (running, shutdown) = with_maps().await;
@@ -113,6 +114,7 @@ async fn writes_do_not_replace_a_corrupt_object() {
     assert_eq!(send(&registry, Method::POST, MAPS, body).await.unwrap_err().reason, "AlreadyExists");
 }
 
+// Threat model: Corrupt data
 #[tokio::test]
 async fn watchers_never_see_a_corrupt_object_as_deleted() {
     let (registry, _shutdown) = with_maps().await;
@@ -131,6 +133,7 @@ async fn watchers_never_see_a_corrupt_object_as_deleted() {
     assert_eq!(get(&registry, MAPS).await.unwrap()["items"].as_array().unwrap().len(), 2);
 }
 
+// Threat model: Corrupt data
 #[tokio::test]
 async fn unsafe_delete_requires_its_own_verb() {
     let (registry, _shutdown) = with_maps().await;

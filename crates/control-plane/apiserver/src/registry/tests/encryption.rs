@@ -38,6 +38,7 @@ async fn stored(kv: &Embedded) -> Bytes {
     kv.range(request).await.unwrap().kvs.pop().unwrap().value
 }
 
+// Threat model: Stored Secrets
 #[tokio::test]
 async fn encrypts_secrets_at_rest_and_rotates_keys() {
     let kv = Embedded::open(EmbeddedConfig::default()).await.unwrap();
@@ -132,6 +133,7 @@ impl KeyManagementService for Plugin {
     }
 }
 
+// Threat model: Stored Secrets
 #[tokio::test]
 async fn kms_plugin_protects_keys() {
     let dir = tempfile::tempdir().unwrap();

@@ -41,6 +41,7 @@ fn let_ann_get_config_maps(registry: &Registry) {
     index.set_binding(None, "ann", &subjects, &role);
 }
 
+// Threat model: Privilege escalation
 #[tokio::test]
 async fn roles_and_bindings_prevent_privilege_escalation() {
     let (registry, _shutdown) = registry().await;

@@ -187,6 +187,7 @@ mod tests {
         }
     }
 
+    // Threat model: Metrics scrapes
     #[test]
     fn node_scrapes_have_one_spelling() {
         let table = [
@@ -215,6 +216,7 @@ mod tests {
         }
     }
 
+    // Threat model: Metrics scrapes
     #[test]
     fn pod_scrapes_must_match_the_annotations() {
         let on = ("scrape", "true");
@@ -241,6 +243,7 @@ mod tests {
         }
     }
 
+    // Threat model: Metrics scrapes
     #[test]
     fn annotations_cannot_send_prometheus_to_another_url() {
         let path = |key: &str, value: &str| {
@@ -255,6 +258,7 @@ mod tests {
         }
     }
 
+    // Threat model: Metrics scrapes
     #[test]
     fn scrapes_lose_headers_that_affect_routing() {
         let request = Request::get("https://admin.example/a?b").header("accept", "text/plain");

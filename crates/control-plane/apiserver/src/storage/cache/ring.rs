@@ -91,6 +91,7 @@ impl Ring {
 mod tests {
     use super::*;
 
+    // Threat model: Watch history
     #[test]
     fn history_is_bounded_and_tracks_oldest_revision() {
         let mut ring = Ring::new(10, 1);

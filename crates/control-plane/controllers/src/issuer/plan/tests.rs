@@ -192,6 +192,7 @@ fn orders_respect_rate_limits() {
     );
 }
 
+// Threat model: Host names and ACME orders
 #[test]
 fn one_namespace_cannot_fill_the_ledger() {
     let mut ledger = Ledger::default();

@@ -396,6 +396,7 @@ mod tests {
         assert_eq!(zones.request_permit(&silent, at(5)), EvictionPermit::Granted);
     }
 
+    // Threat model: Disruption by devices
     #[test]
     fn failed_devices_do_not_delay_evictions_from_ordinary_nodes() {
         let mut nodes: Vec<_> = (0..8).map(|number| node(&format!("device{number}"), "a", false)).collect();

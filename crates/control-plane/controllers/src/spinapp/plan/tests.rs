@@ -115,6 +115,7 @@ fn reports_unsupported_fields_and_rejected_writes() {
     assert_eq!(condition(&snapshot, "Progressing"), "False ApplyFailed denied");
 }
 
+// Threat model: SpinApps
 #[test]
 fn leaves_the_objects_of_others_alone() {
     let mut unrelated =

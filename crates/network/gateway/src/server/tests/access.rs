@@ -27,6 +27,7 @@ fn from(address: &str) -> String {
     format!("x-forwarded-for: {address}\r\n")
 }
 
+// Threat model: Forged headers
 #[tokio::test]
 async fn source_ranges_apply_to_the_address_that_a_trusted_proxy_reports() {
     let ranges =
@@ -102,6 +103,7 @@ async fn satisfy_combines_the_checks() {
     }
 }
 
+// Threat model: Protected paths
 #[tokio::test]
 async fn other_spellings_of_a_protected_path_do_not_use_an_open_route() {
     let deny = [("allowlist-source-range", "192.0.2.1")];
@@ -154,6 +156,7 @@ async fn other_urls_of_a_protected_page_do_not_use_an_open_route() {
     }
 }
 
+// Threat model: Protected paths
 #[tokio::test]
 async fn one_regex_makes_all_paths_of_its_host_case_insensitive_regexes() {
     let deny = [("allowlist-source-range", "192.0.2.1")];
@@ -182,6 +185,7 @@ async fn one_regex_makes_all_paths_of_its_host_case_insensitive_regexes() {
     }
 }
 
+// Threat model: Protected paths
 #[tokio::test]
 async fn closed_paths_do_not_fall_through_to_an_open_route() {
     let regex = ("use-regex", "true");
@@ -229,6 +233,7 @@ async fn external_authentication_decides_by_status() {
     );
 }
 
+// Threat model: Forged headers
 #[tokio::test]
 async fn clients_cannot_forge_identity_headers() {
     let annotations = [
@@ -258,6 +263,7 @@ async fn clients_cannot_forge_identity_headers() {
     assert!(status(&skipped) == 200 && !skipped.contains("forged"), "{skipped}");
 }
 
+// Threat model: Host ownership
 #[tokio::test]
 async fn auth_url_for_the_same_host_uses_only_open_routes_of_the_namespace() {
     let annotations =
@@ -275,6 +281,7 @@ async fn auth_url_for_the_same_host_uses_only_open_routes_of_the_namespace() {
     }
 }
 
+// Threat model: Gateway policies
 #[tokio::test]
 async fn auth_url_cannot_reach_the_hosts_loopback() {
     let listener = std::net::TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();

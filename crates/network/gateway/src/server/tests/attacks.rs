@@ -8,6 +8,7 @@ use super::*;
 
 const SMUGGLED: &str = "GET /smuggled HTTP/1.1\r\nhost: a\r\n\r\n";
 
+// Threat model: Request smuggling
 #[tokio::test]
 async fn rejects_ambiguous_requests() {
     let gateway = Gateway::with_rule(rule("web")).await;
@@ -45,6 +46,7 @@ async fn rejects_ambiguous_requests() {
     assert_eq!(gateway.paths_seen(), [""; 0]);
 }
 
+// Threat model: Request smuggling
 #[tokio::test]
 async fn http2_requests_cannot_inject_http1_framing() {
     let gateway = Gateway::with_rule(rule("web")).await;
@@ -64,6 +66,7 @@ async fn http2_requests_cannot_inject_http1_framing() {
     assert_eq!(*gateway.seen.requests.lock(), [("/carrier".to_owned(), Bytes::from(SMUGGLED))]);
 }
 
+// Threat model: Forged headers
 #[tokio::test]
 async fn clients_cannot_spoof_forwarding_headers() {
     let gateway = Gateway::with_rule(rule("web")).await;
@@ -103,6 +106,7 @@ async fn rewrites_cannot_inject_headers_or_traverse_paths() {
     assert_eq!(field(&response, "location"), Some("http://a//evil.test%0d%0aset-cookie:a"));
 }
 
+// Threat model: Gateway floods
 #[tokio::test]
 async fn limits_header_and_body_sizes() {
     let gateway = Gateway::with_rule(Rule { body_bytes_max: Some(4), ..rule("web") }).await;
@@ -118,6 +122,7 @@ async fn limits_header_and_body_sizes() {
     assert_eq!(gateway.paths_seen(), [""; 0]);
 }
 
+// Threat model: Gateway floods
 #[tokio::test]
 async fn rapid_resets_close_the_connection() {
     let gateway = Gateway::with_rule(rule("web")).await;
@@ -137,6 +142,7 @@ async fn rapid_resets_close_the_connection() {
     assert_eq!(status(&gateway.get("a", "/", "").await), 200);
 }
 
+// Threat model: Listener buffers; HTTP/2 floods
 #[tokio::test]
 async fn limits_unread_http2_responses_across_connections() {
     // Without backends, the gateway responds itself.
@@ -160,6 +166,7 @@ async fn limits_unread_http2_responses_across_connections() {
     assert_eq!(status(&gateway.get("a", "/", "").await), 500);
 }
 
+// Threat model: Gateway floods
 #[tokio::test]
 async fn disconnects_slow_clients() {
     let timeouts = Timeouts { idle: Some(Duration::from_secs(1)), ..Timeouts::default() };
@@ -187,6 +194,7 @@ async fn disconnects_slow_clients() {
     assert!(tokio::time::timeout(Duration::from_secs(60), gateway.server.connections.wait()).await.is_ok());
 }
 
+// Threat model: Forged headers
 #[tokio::test]
 async fn header_aliases_do_not_pass_trusted_proxies_or_filters() {
     let set = vec![("x-user".to_owned(), "guest".to_owned())];
@@ -201,6 +209,7 @@ async fn header_aliases_do_not_pass_trusted_proxies_or_filters() {
     assert_eq!((field(&response, "> x-user"), field(&response, "> x_other")), (Some("guest"), Some("kept")));
 }
 
+// Threat model: Forged headers
 #[tokio::test]
 async fn request_trailers_do_not_reach_the_backend() {
     for is_http2 in [false, true] {

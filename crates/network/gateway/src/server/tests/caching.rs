@@ -42,6 +42,7 @@ async fn only_an_equivalent_request_gets_a_stored_response() {
     }
 }
 
+// Threat model: Gateway policies
 #[tokio::test]
 async fn new_endpoints_and_policies_take_effect_at_once() {
     let gateway = Gateway::with_rule(rule("web")).await;
@@ -61,6 +62,7 @@ async fn new_endpoints_and_policies_take_effect_at_once() {
     assert_eq!(gateway.seen.connections.load(Ordering::Relaxed), connections + 3);
 }
 
+// Threat model: Gateway policies
 #[tokio::test]
 async fn access_control_applies_to_stored_responses() {
     let restricted = ingress_for("a/", "web", &[("whitelist-source-range", "192.0.2.0/24")]);

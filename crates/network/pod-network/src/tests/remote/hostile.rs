@@ -19,6 +19,7 @@ fn encode(request: impl serde::Serialize) -> Vec<u8> {
     [&(bytes.len() as u32).to_le_bytes(), &bytes[..]].concat()
 }
 
+// Threat model: Worker requests
 #[tokio::test]
 async fn invalid_requests_are_violations() {
     let any = SocketAddr::from(([0; 4], 80));
@@ -39,6 +40,7 @@ async fn invalid_requests_are_violations() {
     }
 }
 
+// Threat model: Worker requests
 #[tokio::test]
 async fn idle_calls_are_limited_by_the_budget() {
     let (node, channel) = Node::with_channel();

@@ -93,6 +93,7 @@ async fn backpressure_stops_the_guest_and_its_output_outlives_the_container() {
     node.wait_until_released().await;
 }
 
+// Threat model: Worker requests
 #[tokio::test]
 async fn worker_cannot_keep_a_connection_after_its_container() {
     let (mut node, worker) = Node::with_worker();

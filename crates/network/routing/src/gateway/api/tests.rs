@@ -530,6 +530,7 @@ fn writes_status_once_and_preserves_foreign_entries() {
     );
 }
 
+// Threat model: Expensive expressions
 #[test]
 fn bounds_matches_times_hostnames_times_listeners() {
     let listeners: Vec<_> = (1..=64).map(|n| listener(&format!("l{n}"), 8000 + n, "HTTP", "")).collect();
@@ -542,6 +543,7 @@ fn bounds_matches_times_hostnames_times_listeners() {
     assert_eq!(served, ["small"]);
 }
 
+// Threat model: Host ownership
 #[test]
 fn listeners_and_routes_cannot_take_the_host_of_an_older_ingress() {
     use serde_json::from_value;

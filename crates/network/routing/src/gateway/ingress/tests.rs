@@ -181,6 +181,7 @@ fn reports_ignored_settings() {
     assert_eq!((broken.routes.len(), broken.problems[0].reason), (0, "InvalidPath"));
 }
 
+// Threat model: Failing closed
 #[test]
 fn unsupported_or_invalid_access_control_fails_closed() {
     const UNSUPPORTED: &str = "UnsupportedAccessControl";
@@ -224,6 +225,7 @@ fn protected_path_with_an_invalid_regex_is_closed() {
     assert_eq!(translate(&guarded, &services).routes[0].1.rule.backends[0].target, Err(503));
 }
 
+// Threat model: Failing closed
 #[test]
 fn saved_route_retains_its_access_control() {
     let annotations = [
@@ -240,6 +242,7 @@ fn saved_route_retains_its_access_control() {
     assert_eq!(serde_json::from_str::<Route>(&saved.to_string()).unwrap(), route);
 }
 
+// Threat model: Host ownership
 #[test]
 fn canaries_only_extend_a_primary_in_their_namespace() {
     let root = [("Prefix", "/")];
@@ -280,6 +283,7 @@ fn canary_header_patterns_are_bounded() {
     assert_eq!((canary.unwrap().header, problems[0].reason), (None, "InvalidAnnotation"));
 }
 
+// Threat model: Failing closed
 #[test]
 fn annotations_of_other_controllers_are_enforced_or_fail_closed() {
     for (key, value, expected) in [
@@ -319,6 +323,7 @@ fn annotations_of_other_controllers_are_enforced_or_fail_closed() {
     }
 }
 
+// Threat model: Failing closed
 #[test]
 fn protected_service_gets_no_requests() {
     let service = json!({"metadata": {"annotations": {"konghq.com/plugins": "key-auth"}}, "spec": {"ports": [{"port": 80}]}});
@@ -328,6 +333,7 @@ fn protected_service_gets_no_requests() {
     assert_eq!(translation.problems[0].reason, "UnsupportedAccessControl");
 }
 
+// Threat model: Host ownership
 #[test]
 fn host_wide_annotations_apply_only_from_namespaces_that_may_serve_the_host() {
     let mutual_tls = ("auth-tls-secret", "n/ca");

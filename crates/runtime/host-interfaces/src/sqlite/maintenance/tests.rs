@@ -52,6 +52,7 @@ impl Fixture {
     }
 }
 
+// Threat model: SQL sandbox
 #[test]
 fn command_is_one_restricted_transaction() {
     let fixture = Fixture::new();

@@ -45,6 +45,7 @@ async fn every_image_format_shares_the_interpreter() {
     }
 }
 
+// Threat model: Private images
 #[test]
 fn only_releases_in_one_repository_share_unchanged_files() {
     let puller = Puller::from(Store::open(None).unwrap());
@@ -68,6 +69,7 @@ fn keeps_sections_that_follow_a_layer() {
     assert_eq!(found, [Bytes::from_static(&[1])]);
 }
 
+// Threat model: Hostile layers
 #[tokio::test]
 async fn rejects_hostile_and_misplaced_layers() {
     let valid = layer(&[("a", &[0; 4096])]);

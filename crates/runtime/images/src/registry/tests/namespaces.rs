@@ -29,6 +29,7 @@ fn without_config(host: &str, request: &Request<Incoming>) -> Option<TestRespons
     is_config.then(|| status(StatusCode::NOT_FOUND))
 }
 
+// Threat model: Private images
 #[tokio::test]
 async fn cached_image_is_private_under_every_name_after_a_restart() {
     let dir = tempfile::tempdir().unwrap();
@@ -74,6 +75,7 @@ async fn copies_are_independent() {
     }
 }
 
+// Threat model: Private images
 #[tokio::test]
 async fn another_registry_can_claim_only_shared_content() {
     let (host, _) = serve(|_, _| None).await;

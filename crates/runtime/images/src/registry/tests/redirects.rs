@@ -130,6 +130,7 @@ async fn identity_token_does_not_follow_a_redirect() {
     assert!(!seen.lock().iter().any(|line| line.starts_with("/moved")));
 }
 
+// Threat model: Registry referrals
 #[tokio::test]
 async fn loopback_registry_cannot_refer_to_another_port() {
     /// Refers to the port that the tag names.

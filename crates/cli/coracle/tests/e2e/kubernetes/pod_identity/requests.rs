@@ -39,6 +39,7 @@ fn path_of(request: &Value) -> String {
     format!("{REQUESTS}/{}", request["metadata"]["name"].as_str().unwrap_or_default())
 }
 
+// Threat model: Pod certificates
 #[tokio::test]
 async fn accepts_each_key_type_only_with_proof_of_possession() -> Result<()> {
     let (cluster, node, request) = start().await?;
@@ -59,6 +60,7 @@ async fn accepts_each_key_type_only_with_proof_of_possession() -> Result<()> {
     Ok(())
 }
 
+// Threat model: Pod certificates
 #[tokio::test]
 async fn nodes_request_certificates_only_for_their_own_pods() -> Result<()> {
     let (cluster, node, request) = start().await?;
@@ -86,6 +88,7 @@ async fn nodes_request_certificates_only_for_their_own_pods() -> Result<()> {
     Ok(())
 }
 
+// Threat model: Pod certificates
 #[tokio::test]
 async fn only_the_signer_decides_a_request_and_only_once() -> Result<()> {
     let (cluster, node, request) = start().await?;

@@ -18,6 +18,7 @@ fn bundle(name: &str, signer: Option<&str>, pem: &str) -> Value {
         "metadata": {"name": name, "labels": {"live": "yes"}}, "spec": {"signerName": signer, "trustBundle": pem}})
 }
 
+// Threat model: Pod certificates
 #[tokio::test]
 async fn bundles_of_a_signer_need_attestation_and_valid_anchors() -> Result<()> {
     let cluster = Cluster::start().agents(0).await?;

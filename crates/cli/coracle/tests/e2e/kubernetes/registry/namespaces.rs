@@ -11,6 +11,7 @@ fn pod_with_policy(name: &str, image: &str, policy: &str) -> String {
     pod(name, image, "").replace("args:", &format!("imagePullPolicy: {policy}, args:"))
 }
 
+// Threat model: Private images
 #[tokio::test]
 async fn cached_image_is_private_to_its_namespace() -> Result<()> {
     let cluster = Cluster::start().await?;

@@ -190,6 +190,7 @@ mod tests {
         }
     }
 
+    // Threat model: Proxied pages
     #[test]
     fn a_long_prefix_cannot_inflate_a_page() {
         let mut rewriter = Rewriter::new(Links { prefix: "/0".repeat(30_000), ..Links::default() });
