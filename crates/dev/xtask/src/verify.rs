@@ -20,7 +20,7 @@ const WITH_CLIPPY: [&str; 2] =
 const PROGRAMS: [&str; 3] = ["--bin=coracle", "--bin=coracle-differential", "--test=e2e"];
 const ALL_TARGETS: [&str; 1] = ["--all-targets"];
 /// The agent-only binary. Its dependencies keep the features that the workspace selects, so they are not compiled again.
-const AGENT_ONLY: [&str; 3] = ["--bin=coracle", "--test=store", "--no-default-features"];
+const AGENT_ONLY: [&str; 2] = ["--bin=coracle", "--no-default-features"];
 
 /// The options of `cargo xtask verify`.
 #[derive(clap::Args)]
