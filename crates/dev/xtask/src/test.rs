@@ -37,7 +37,7 @@ pub const SLOW_TESTS: [(&str, &str); 14] = [
 pub const ARM64_TESTS: &str = "arm64::";
 
 /// How many tests run at once for each CPU. End-to-end tests alternate between waiting and computing.
-const TESTS_PER_CPU: usize = 2;
+const TESTS_PER_CPU: usize = 3;
 
 const THREADS_VARIABLE: &str = "NEXTEST_TEST_THREADS";
 const RUNNER_VARIABLE: &str = "CORACLE_TEST_RUNNER";
