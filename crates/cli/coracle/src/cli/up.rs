@@ -115,9 +115,10 @@ pub struct Up {
     /// Flags for running with the servers of other machines.
     #[command(flatten)]
     pub membership: super::MembershipArgs,
-    /// IP address that the API server and the gateway listen on.
+    /// IP address that the API server listens on.
     ///
-    /// With `--domain`, the default is 0.0.0.0.
+    /// The gateway of a single agent also listens on it, unless it is a loopback address, or `--node-ip` is set
+    /// without `--domain`. With `--domain`, the default is 0.0.0.0.
     #[arg(long, default_value_t = IpAddr::V4(Ipv4Addr::LOCALHOST), value_name = "ADDRESS")]
     #[arg(default_value_if("domain", ArgPredicate::IsPresent, "0.0.0.0"))]
     #[arg(help_heading = "API server")]
