@@ -73,12 +73,6 @@ async fn upgrade_inner(data_dir: &Path, target: Option<Target<'_>>, options: Opt
             is_needed
         }
         Some(Target::RollbackFrom(from)) => {
-            let current = releases.load()?.current;
-            ensure!(
-                current.version != from || current.digest.is_some(),
-                anyhow::anyhow!("failed to roll back: {from} is the installed binary")
-                    .hint("install the previous version, and restore a backup if it rejects the data")
-            );
             staging::roll_back(&releases, from, request, options.restore_data)?
         }
         None => false,

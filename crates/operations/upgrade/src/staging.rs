@@ -4,7 +4,8 @@ use std::path::Path;
 use std::process::Stdio;
 use std::time::Duration;
 
-use anyhow::{Context as _, Result, ensure};
+use anyhow::{Context as _, Result, anyhow, ensure};
+use coracle_hint::WithHint as _;
 use coracle_upgrade_types::TrialCriteria;
 use coracle_upgrade_types::version::check_upgrade_path;
 use coracle_util::{datadir, durable};
@@ -96,7 +97,7 @@ pub(crate) fn install(releases: &Releases, program: Program, request: TrialReque
     releases.update(|state| stage_trial(state, program, request, false))
 }
 
-/// Stages the previous binary. Returns `false` unless the current one is a release of version `from`.
+/// Stages the previous binary. Returns `false` unless the current one has the version `from`.
 /// `may_restore` permits restoring the pre-upgrade data if that is needed.
 pub(crate) fn roll_back(
     releases: &Releases,
@@ -105,9 +106,14 @@ pub(crate) fn roll_back(
     may_restore: bool,
 ) -> Result<bool> {
     releases.update(|state| {
-        if state.current.version != from || state.current.digest.is_none() {
+        if state.current.version != from {
             return Ok(false);
         }
+        ensure!(
+            state.current.digest.is_some(),
+            anyhow!("failed to roll back: {from} is the installed binary")
+                .hint("install the previous version, and restore a backup if it rejects the data")
+        );
         let previous = state.previous.clone().context("no previous binary to roll back to")?;
         ensure!(
             may_restore || datadir::is_readable_by(releases.data_dir(), previous.data_format),

@@ -204,6 +204,9 @@ async fn a_cluster_is_upgraded_in_waves_and_rolled_back() -> Result<()> {
 
     let printed = output(&data, &upgrade(&["--rollback", &new, "--nodes", "a", "--nodes-only"]));
     ensure!(printed == format!("node/a runs {old}"), "{printed}");
+    let printed = failure(&data, &upgrade(&["--rollback", &old, "--nodes", "a", "--nodes-only"]));
+    let refusal = format!("node/a: failed to roll back: {old} is the installed binary");
+    ensure!(printed.contains(&refusal) && printed.contains("hint: install the previous"), "{printed}");
     let is_back = |now: &Value| {
         let status = &now["status"];
         let container = &status["containerStatuses"][0];
