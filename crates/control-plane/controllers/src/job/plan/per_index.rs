@@ -10,13 +10,14 @@ use jiff::Timestamp;
 use k8s_openapi::api::batch::v1::JobSpec;
 use k8s_openapi::api::core::v1::Pod;
 
+use super::backoff::{delay_s, finished_at};
 use super::outcome;
 use super::tally::{index_of, is_failed, is_tracked};
 
 /// Pod annotation: the number of earlier failures of its index.
 pub(super) const FAILURES: &str = "batch.kubernetes.io/job-index-failure-count";
 /// Pod annotation: the number of earlier failures of its index that the failure policy ignored.
-const IGNORED_FAILURES: &str = "batch.kubernetes.io/job-index-ignored-failure-count";
+pub(super) const IGNORED_FAILURES: &str = "batch.kubernetes.io/job-index-ignored-failure-count";
 
 /// The `backoffLimitPerIndex` of an Indexed Job, if set.
 pub(super) fn backoff_limit(spec: &JobSpec) -> Option<i32> {
@@ -72,6 +73,12 @@ pub(super) fn is_latest_attempt(spec: &JobSpec, pod: &Pod, pods: &[&Pod]) -> boo
 /// The pod whose count the next one of an index takes over.
 pub(super) fn predecessor<'a>(kept: &[&'a Pod], index: u32) -> Option<&'a Pod> {
     kept.iter().copied().find(|pod| index_of(pod) == Some(index))
+}
+
+/// When the index of a failed pod may run again. Failures that the policy ignored also lengthen the backoff.
+pub(super) fn backoff_until(failed: &Pod) -> Timestamp {
+    let earlier = inherited(failed, FAILURES).saturating_add(inherited(failed, IGNORED_FAILURES));
+    object::after(finished_at(failed), delay_s(earlier.saturating_add(1)))
 }
 
 /// Returns the free indexes whose backoff has expired, and the next expiry among the rest.

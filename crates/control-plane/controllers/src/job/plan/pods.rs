@@ -10,7 +10,6 @@ use jiff::Timestamp;
 use k8s_openapi::api::batch::v1::{Job, JobSpec};
 use k8s_openapi::api::core::v1::{EnvVar, EnvVarSource, ObjectFieldSelector, Pod, PodTemplateSpec};
 
-use super::backoff::{delay_s, finished_at};
 use super::tally::{Tally, index_of, is_in_range, is_tracked, replaces_only_failed};
 use super::{BURST_PODS_MAX, COMPLETION_INDEX, Snapshot, TRACKING_FINALIZER, per_index, remove_finalizer};
 use crate::pod_creation;
@@ -98,16 +97,14 @@ fn create_per_index(
     plan: &mut Plan,
 ) -> Vec<Write> {
     let before = |index| per_index::predecessor(&tally.awaiting_replacement, index);
-    let failures = |index| before(index).map_or(0, |pod| per_index::failure_count(spec, pod));
-    let until = |index| Some(object::after(finished_at(before(index)?), delay_s(failures(index))));
-    // Only indexes with a failed pod can be backing off.
-    let candidates = free_indexes(spec, tally).take(missing + tally.awaiting_replacement.len());
+    let until = |index| before(index).map(per_index::backoff_until);
+    // As in Kubernetes, a later index does not take the place of one that is backing off.
+    let candidates = free_indexes(spec, tally).take(missing);
     let (ready, next) = per_index::indexes_past_backoff(candidates.collect(), now, until);
     if let Some(at) = next {
         plan.add_wait(object::reference(job), Reason::BacksOffUntil(at));
         plan.requeue(at);
     }
-    let ready: Vec<u32> = ready.into_iter().take(missing).collect();
     plan.add_reason(Reason::RetriesIndexes { active: tally.active.len(), created: ready.len() });
     let create = |index| creation(job, spec, Some(index), per_index::annotations(spec, before(index)));
     ready.into_iter().map(create).collect()

@@ -332,6 +332,36 @@ fn releases_unmatched_pod_and_removes_finalizer() {
     assert_eq!(gone, [TRACKING_FINALIZER]);
 }
 
+fn serial_job_with_limit_per_index() -> Job {
+    change(job(1, Some(2)), |spec| {
+        spec.completion_mode = Some("Indexed".into());
+        spec.backoff_limit = Some(i32::MAX);
+        spec.backoff_limit_per_index = Some(5);
+    })
+}
+
+#[test]
+fn an_index_keeps_its_turn_during_its_backoff() {
+    let mut serial = serial_job_with_limit_per_index();
+    let failed = indexed(exited(pod(&serial, "a", "Failed"), 1, 100), 0);
+    let (plan, writes) = step(&mut serial, vec![failed.clone()], 101);
+    assert_eq!(writes, ["update-status job"]);
+    assert_eq!(plan.requeue_at, Some(at(110)));
+
+    let (_, writes) = step(&mut serial, vec![failed], 110);
+    assert_eq!(writes, ["create job-0-"]);
+}
+
+#[test]
+fn ignored_failures_lengthen_the_backoff_of_an_index() {
+    let mut serial = serial_job_with_limit_per_index();
+    let failed = indexed(exited(pod(&serial, "a", "Failed"), 1, 100), 0)
+        .annotation(per_index::FAILURES, "1")
+        .annotation(per_index::IGNORED_FAILURES, "2");
+    let (plan, _) = step(&mut serial, vec![failed], 101);
+    assert_eq!(plan.requeue_at, Some(at(180)));
+}
+
 #[test]
 fn tracks_failures_per_index() {
     let mut two = change(job(2, Some(2)), |spec| {
