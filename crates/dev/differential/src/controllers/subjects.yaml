@@ -222,8 +222,13 @@ jobs:
     finish stopping pods: [{do: stopPods, code: 0}]
   endings:
     exceed the deadline: [{do: patch, with: {spec: {activeDeadlineSeconds: 1}}}]
-    # The backoff starts with the deletion, and outlasts the step.
+    # The backoff starts with the deletion, and outlasts the step. No other pod may be active meanwhile, or Kubernetes
+    # 1.34.3 fails to update the Job's status: https://github.com/kubernetes/kubernetes/issues/139428
     delete a running pod:
+      - {do: patch, with: {spec: {parallelism: 0}}}
+      - {do: settle}
+      - {do: patch, with: {spec: {parallelism: 1}}}
+      - {do: settle}
       - {do: pod, index: 0, action: {patch: {metadata: {annotations: {kubelet: slow}}}}}
       - {do: settle}
       - {do: pod, index: 0, action: delete}
