@@ -111,15 +111,23 @@ async fn cluster_keeps_working_while_its_binaries_are_replaced() {
     // Nodes may not be ahead of the servers, but one that is must not commit before them.
     for machine in ["server-1", "server-2", "agent-1", "server-3", "agent-2"] {
         if machine == "server-3" {
+            machines.retry("server-2", "coracle upgrade 2>&1 | grep 'these servers: server-3$'").await;
             let error = machines.failure("server-2", SET_PASSWORD);
             assert!(error.contains("a password until the cluster's upgrade is complete"), "{error}");
-            machines.retry("server-2", "coracle upgrade 2>&1 | grep 'these servers: server-3$'").await;
             machines.sh_on("server-2", "coracle app secret set -a shop OTHER=secret");
             for upgraded in ["server-1", "server-2", "agent-1"] {
                 assert_eq!(format_of(&machines, upgraded), FORMAT - 1, "{upgraded}");
             }
         }
-        machines.stop_machine(machine);
+        // Unlike an old server, this version remembers the deleted format, and would report it to the agent.
+        let to_stop: &[&str] = match (machine, &previous) {
+            ("agent-1", None) => &["server-3", "agent-1"],
+            ("server-3", None) => &[],
+            _ => &[machine],
+        };
+        for name in to_stop {
+            machines.stop_machine(name);
+        }
         match previous {
             Some(_) => fs::remove_dir_all(machines.bin_dir(machine)).unwrap(),
             None => datadir::set_format(&machines.data(machine), FORMAT - 1).unwrap(),
