@@ -180,7 +180,8 @@ fn broken_host_is_reported_and_blocks_nothing() {
         "{{apiVersion: gateway.networking.k8s.io/v1, kind: Gateway, metadata: {{name: web, namespace: kube-public}}, \
          spec: {{gatewayClassName: coracle, listeners: [{listener}]}}}}"
     );
-    std::fs::write(cluster.path("gateway.yaml"), gateway).unwrap();
+    // kubectl 1.32 reads a file that starts with a brace as JSON.
+    std::fs::write(cluster.path("gateway.yaml"), format!("---\n{gateway}")).unwrap();
     cluster
         .sh("kubectl wait --for create gatewayclass/coracle --timeout 2m && kubectl create -f gateway.yaml");
     cluster.sh(r#"kubectl patch app other --type merge --patch '{"spec": {"hosts": ["routed.localhost"]}}'"#);
