@@ -29,6 +29,7 @@ pub mod memory_dir;
 pub mod no_follow;
 pub mod proxy_url;
 pub mod sealed;
+pub mod spool;
 pub mod supervised;
 pub mod tasks;
 mod temporary;
