@@ -6,10 +6,11 @@ use std::error::Error;
 use std::path::Path;
 
 /// The protocol definitions, relative to `proto/`.
-const CONTRACTS: [&str; 4] = [
+const CONTRACTS: [&str; 5] = [
     "runtime/v1/api.proto",
     "coracle/databases/v1/databases.proto",
     "coracle/network/v1/network.proto",
+    "coracle/runs/v1/runs.proto",
     "grpc/health/v1/health.proto",
 ];
 
@@ -23,6 +24,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     tonic_prost_build::configure()
         // Stream payloads move as reference-counted slices, never copied.
         .bytes(".coracle.network.v1")
+        .bytes(".coracle.runs.v1")
         .emit_rerun_if_changed(false)
         .compile_fds(descriptors)?;
     Ok(())

@@ -4,6 +4,7 @@
 //! - [`runtime::v1`] is the Container Runtime Interface, version 1, of Kubernetes 1.36.
 //! - [`network::v1`] is Coracle's own node network API, served on the same socket.
 //! - [`databases::v1`] is Coracle's API for the SQLite databases of volumes, also on that socket.
+//! - [`runs`] is Coracle's API for the runs in a runner pod, also on that socket.
 //! - [`health::v1`] is the gRPC health checking protocol, used by probes.
 //! - [`connect`] and [`bind`] open the socket's two ends; a [`Channel`] reaches a runtime over a socket or
 //!   in-process.
@@ -18,6 +19,7 @@
 mod channel;
 mod dial;
 pub mod messaging;
+pub mod runs;
 mod services;
 mod socket;
 
