@@ -1,9 +1,9 @@
-//! The definitions from which the API server serves Apps and Releases. The schemas are derived from the types.
+//! The definitions from which the API server serves Apps, Releases and Runs. The schemas are derived from the types.
 
 use coracle_json::definitions::{Column, definition};
 use serde_json::{Value, json};
 
-use crate::{App, Release};
+use crate::{App, Release, Run};
 
 const APP_COLUMNS: &[Column] = &[
     ("Type", "string", ".status.type", 0),
@@ -27,10 +27,20 @@ const RELEASE_COLUMNS: &[Column] = &[
     ("Author", "string", ".spec.author", 1),
     ("Image", "string", ".spec.image", 1),
 ];
+const RUN_COLUMNS: &[Column] = &[
+    ("App", "string", ".spec.app", 0),
+    ("Kind", "string", ".spec.kind", 0),
+    ("State", "string", ".status.state", 0),
+    ("Reason", "string", ".status.reason", 0),
+    ("Exit Code", "integer", ".status.exitCode", 0),
+    ("Age", "date", ".metadata.creationTimestamp", 0),
+    ("Pod", "string", ".status.pod", 1),
+    ("User", "string", ".spec.user", 1),
+];
 
-/// The definitions of App and Release, in the form of CustomResourceDefinitions without metadata.
+/// The definitions of App, Release and Run, in the form of CustomResourceDefinitions without metadata.
 #[must_use]
-pub fn definitions() -> [Value; 2] {
+pub fn definitions() -> [Value; 3] {
     let scale = json!({
         "specReplicasPath": ".spec.replicas",
         "statusReplicasPath": ".status.replicas",
@@ -39,6 +49,8 @@ pub fn definitions() -> [Value; 2] {
     [
         definition::<App>(APP_COLUMNS, json!({"status": {}, "scale": scale})),
         definition::<Release>(RELEASE_COLUMNS, json!({"status": {}})),
+        // Without a status subresource, one write stores a run together with its result.
+        definition::<Run>(RUN_COLUMNS, json!({})),
     ]
 }
 

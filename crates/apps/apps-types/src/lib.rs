@@ -1,6 +1,7 @@
 //! The types of the `apps.coracle.dev` API group. This crate does no I/O.
 //!
 //! An [`App`] describes a module and its settings. The App controller records each version of it in a [`Release`].
+//! A [`Run`] is one execution of a job, a command or a module, in a pod that [`runner`] builds.
 //! The API server, the controller, the REST API and the CLI share the field names in [`settings`] and the checks in
 //! [`validation`].
 //!
@@ -15,8 +16,9 @@ mod history;
 pub mod names;
 pub mod pod;
 mod release;
-pub mod run;
+mod run;
 mod run_summary;
+pub mod runner;
 pub mod settings;
 mod status;
 mod succession;
@@ -30,6 +32,10 @@ pub use backup::Backup;
 pub use definitions::definitions;
 pub use history::History;
 pub use release::{ImageTraits, Phase, Release, ReleaseSpec, ReleaseStatus, Strategy};
+pub use run::{
+    Delivery, Run, RunAttempt, RunData, RunFile, RunKind, RunObstacle, RunOutput, RunReason, RunSpec,
+    RunState, RunStatus, RunStop, RunStream, RunStreams, RunTask,
+};
 pub use run_summary::{RunResult, RunSummary};
 pub use status::{
     AppStatus, Condition, ConditionStatus, Crash, HostStatus, MessagingReport, MessagingStatus, NodeCounts,

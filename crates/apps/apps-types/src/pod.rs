@@ -1,5 +1,5 @@
 //! Builds what all pods of a release have in common. The controller adds the parts of replicas and trial pods, and
-//! [`run`](crate::run) those of runs.
+//! [`runner`](crate::runner) those of runs.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -16,8 +16,6 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 
 use crate::{App, AppType, Release, StoreLocation, Template, names};
 
-/// Follows the App's UID in the name under which the logs of its commands are retained.
-const COMMAND_LOGS_SUFFIX: &str = "-commands";
 /// The name of a service's port, in its pods and its Service.
 pub const PORT_NAME: &str = "http";
 /// The name of the volume at `/data`.
@@ -36,6 +34,8 @@ const DATABASE: &str = "sqlite.coracle.dev/database";
 const REQUESTS_PER_INSTANCE: &str = "http.coracle.dev/requests-per-instance";
 /// The pod annotation with the location of the default key-value stores.
 pub(crate) const KEY_VALUE_STORE: &str = "keyvalue.coracle.dev/store";
+/// The pod annotation that limits the network.
+pub(crate) const NETWORK: &str = "runtime.coracle.dev/network";
 /// The prefix of the extended resources for devices.
 const DEVICE_PREFIX: &str = "devices.coracle.dev/";
 
@@ -47,13 +47,7 @@ const LOST_NODE_SECONDS: i64 = 15;
 /// Whether a pod belongs to this App, rather than to an earlier one with the same name.
 #[must_use]
 pub fn belongs_to(pod: &ObjectMeta, app: &App) -> bool {
-    let Some(group) = object::annotation(pod, RETAIN_LOGS_AS) else { return false };
-    group.strip_suffix(COMMAND_LOGS_SUFFIX).unwrap_or(group) == object::uid(&app.metadata)
-}
-
-/// Separates a command's output from the App's logs, which users who may not run commands can read.
-pub(crate) fn separate_logs(pod: &mut ObjectMeta, app: &App) {
-    annotate(pod, RETAIN_LOGS_AS, &format!("{}{COMMAND_LOGS_SUFFIX}", object::uid(&app.metadata)));
+    object::annotation(pod, RETAIN_LOGS_AS) == Some(object::uid(&app.metadata))
 }
 
 /// The labels and annotations of a release's pods.
@@ -152,7 +146,7 @@ fn claim_volume(name: &str, claim_name: String) -> Volume {
     Volume { name: name.to_owned(), persistent_volume_claim: Some(source), ..Volume::default() }
 }
 
-pub(crate) fn mount(name: &str, path: &str) -> VolumeMount {
+fn mount(name: &str, path: &str) -> VolumeMount {
     VolumeMount { name: name.to_owned(), mount_path: path.to_owned(), ..VolumeMount::default() }
 }
 

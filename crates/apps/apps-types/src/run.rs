@@ -1,44 +1,240 @@
-//! Runs: Jobs that execute one command to completion. The REST API and the controller both create them here.
-//!
-//! The runtime enforces what a Job cannot express, by the pod annotations below.
+//! The Run: one execution of a job, a command or a module, and its result.
 
-use std::time::Duration;
+use std::collections::BTreeMap;
 
-use coracle_objects::object;
-use k8s_openapi::api::batch::v1::{Job, JobSpec};
-use k8s_openapi::api::core::v1::{
-    Capabilities, PodSecurityContext, PodSpec, PodTemplateSpec, SeccompProfile, SecretVolumeSource,
-    SecurityContext, Volume,
-};
+use jiff::Timestamp;
+use k8s_openapi::ByteString;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
-use schemars::JsonSchema;
+use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 use serde::{Deserialize, Serialize};
+use serde_json::Value;
 
-use crate::pod::{self, annotate};
-pub use crate::run_summary::{final_condition, never_starts};
-use crate::{App, Release, names};
+use crate::{impl_resource, is_default};
 
-/// Label of a run's Job: its [`RunKind`].
-pub const KIND_LABEL: &str = "apps.coracle.dev/run";
-/// The key of a run's standard input in the Secret with the run's name.
-pub const INPUT_KEY: &str = "stdin";
-/// The name of the container that runs an uploaded module.
-pub const MODULE_CONTAINER: &str = "module";
+/// An execution of a job, a command or a module. Only the servers write Runs.
+#[derive(Debug, Clone, Default, PartialEq, Deserialize, JsonSchema)]
+#[serde(default)]
+pub struct Run {
+    /// The standard object metadata.
+    #[schemars(skip)]
+    pub metadata: ObjectMeta,
+    /// What was requested.
+    pub spec: RunSpec,
+    /// The progress and the result. It never changes once the run has finished.
+    pub status: RunStatus,
+}
 
-const STDIN: &str = "runtime.coracle.dev/stdin";
-const TIME_LIMIT: &str = "runtime.coracle.dev/time-limit-seconds";
-const NETWORK: &str = "runtime.coracle.dev/network";
-const INPUT_VOLUME: &str = "run-input";
-const INPUT_DIRECTORY: &str = "/.run-input";
-/// How long each attempt may take to be scheduled, pulled and compiled, in addition to its time limit.
-const START_PATIENCE: Duration = Duration::from_secs(1800);
-/// The user of pods that run no application's code.
-const NOBODY: i64 = 65534;
+impl_resource!(Run, "apps.coracle.dev", "v1alpha1", "runs", NamespaceResourceScope);
+
+/// The request for a run.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(default, rename_all = "camelCase")]
+pub struct RunSpec {
+    /// Job, Command, ReleaseCommand or Module.
+    pub kind: RunKind,
+    /// The name of the App, unless it runs a module.
+    #[serde(skip_serializing_if = "is_default")]
+    pub app: Option<String>,
+    /// The UID of that App.
+    #[serde(skip_serializing_if = "is_default")]
+    pub app_uid: Option<String>,
+    /// The number of the release that it runs. Modules and scheduled requests have none.
+    #[serde(skip_serializing_if = "is_default")]
+    pub release: Option<u32>,
+    /// The image of an uploaded module.
+    #[serde(skip_serializing_if = "is_default")]
+    pub module: Option<String>,
+    /// When it was requested.
+    pub requested_at: Timestamp,
+    /// The user who requested it, unless a schedule or a release did.
+    #[serde(skip_serializing_if = "is_default")]
+    pub user: Option<String>,
+    /// The UID of that user, if it has one.
+    #[serde(skip_serializing_if = "is_default")]
+    pub user_uid: Option<String>,
+    /// Whether only that user and the deploy role can see it. Its output is then not logged.
+    #[serde(skip_serializing_if = "is_default")]
+    pub private: bool,
+    /// The digest of a request that had an idempotency key.
+    #[serde(skip_serializing_if = "is_default")]
+    pub request_digest: Option<String>,
+    /// What is needed to start an attempt. It is absent once no attempt can follow.
+    #[serde(skip_serializing_if = "is_default")]
+    pub task: Option<RunTask>,
+    /// Where its standard streams lead: Collected, Attached or Terminal.
+    #[serde(skip_serializing_if = "is_default")]
+    pub streams: RunStreams,
+    /// How often it is repeated after a failure.
+    #[serde(skip_serializing_if = "is_default")]
+    pub retries: u8,
+    /// How long it remains after it has finished. Without this, it remains until its owner is deleted.
+    #[serde(skip_serializing_if = "is_default")]
+    pub retention_seconds: Option<u32>,
+    /// Whether its client waits for the result (Awaited), or has received it (Delivered). It can then be deleted early.
+    #[serde(skip_serializing_if = "is_default")]
+    pub delivery: Option<Delivery>,
+    /// A request to end it early.
+    #[serde(skip_serializing_if = "is_default")]
+    pub stop: Option<RunStop>,
+}
+
+/// What each attempt of a run starts with.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(default, rename_all = "camelCase")]
+pub struct RunTask {
+    /// The pod that it needs, without a name. Runs that need the same pod take turns in one.
+    #[schemars(schema_with = "any_object")]
+    pub pod: Value,
+    /// Arguments that replace those of the pod.
+    #[serde(skip_serializing_if = "is_default")]
+    pub args: Vec<String>,
+    /// Variables in addition to those of the pod.
+    #[serde(skip_serializing_if = "is_default")]
+    pub env: BTreeMap<String, String>,
+    /// How long each attempt may run.
+    #[serde(skip_serializing_if = "is_default")]
+    pub time_limit_seconds: Option<u32>,
+    /// The standard input, in base64.
+    #[serde(skip_serializing_if = "is_default")]
+    #[schemars(with = "String")]
+    pub stdin: ByteString,
+    /// The input files.
+    #[serde(skip_serializing_if = "is_default")]
+    pub files: Vec<RunFile>,
+    /// The contents of those files, in order.
+    #[serde(skip_serializing_if = "is_default")]
+    pub data: Option<RunData>,
+}
+
+/// An input or output file of a run.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(default, rename_all = "camelCase")]
+pub struct RunFile {
+    /// Its relative path.
+    pub path: String,
+    /// Its size in bytes.
+    pub size: u64,
+}
+
+/// Bytes that the cluster's registry stores for a run.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(default, rename_all = "camelCase")]
+pub struct RunData {
+    /// The artifact that retains them.
+    pub image: String,
+    /// The digest of the blob that has them.
+    pub blob: String,
+    /// Their number.
+    pub size: u64,
+}
+
+/// A request to end a run early.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct RunStop {
+    /// The reason with which the run ends, unless it succeeds first.
+    pub reason: RunReason,
+    /// The message with which it ends.
+    pub message: String,
+}
+
+/// The progress and the result of a run.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(default, rename_all = "camelCase")]
+pub struct RunStatus {
+    /// Pending, Running, Succeeded or Failed.
+    pub state: RunState,
+    /// Why it has finished.
+    #[serde(skip_serializing_if = "is_default")]
+    pub reason: Option<RunReason>,
+    /// Why a pending run has no pod: Unschedulable, Rejected or RegistryUnavailable.
+    #[serde(skip_serializing_if = "is_default")]
+    pub obstacle: Option<RunObstacle>,
+    /// The details of a failure, or what the run waits for.
+    #[serde(skip_serializing_if = "is_default")]
+    pub message: Option<String>,
+    /// The exit code of its last attempt, once it has finished.
+    #[serde(skip_serializing_if = "is_default")]
+    pub exit_code: Option<i32>,
+    /// The number of attempts so far.
+    #[serde(skip_serializing_if = "is_default")]
+    pub attempts: u32,
+    /// The pod of its last attempt.
+    #[serde(skip_serializing_if = "is_default")]
+    pub pod: Option<String>,
+    /// The attempt that may be executing.
+    #[serde(skip_serializing_if = "is_default")]
+    pub attempt: Option<RunAttempt>,
+    /// The earliest time of the next attempt, after one has failed.
+    #[serde(skip_serializing_if = "is_default")]
+    pub retry_at: Option<Timestamp>,
+    /// When it finished.
+    #[serde(skip_serializing_if = "is_default")]
+    pub finished_at: Option<Timestamp>,
+    /// The output of its last attempt, once it has finished.
+    #[serde(skip_serializing_if = "is_default")]
+    pub output: RunOutput,
+}
+
+/// Where an attempt executes.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(default, rename_all = "camelCase")]
+pub struct RunAttempt {
+    /// The name of the node.
+    pub node: String,
+    /// The name of the pod.
+    pub pod: String,
+    /// The ID of the pod's container.
+    pub container_id: String,
+    /// The number of the attempt among those of that container.
+    pub sequence: u64,
+}
+
+/// The output of a finished run.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(default, rename_all = "camelCase")]
+pub struct RunOutput {
+    /// Standard output.
+    #[serde(skip_serializing_if = "is_default")]
+    pub stdout: RunStream,
+    /// Standard error.
+    #[serde(skip_serializing_if = "is_default")]
+    pub stderr: RunStream,
+    /// The files that it left in its output directory.
+    #[serde(skip_serializing_if = "is_default")]
+    pub files: Vec<RunFile>,
+    /// Standard output, standard error and the contents of the files, in that order. Short streams without files have
+    /// none.
+    #[serde(skip_serializing_if = "is_default")]
+    pub data: Option<RunData>,
+    /// Why some files are missing.
+    #[serde(skip_serializing_if = "is_default")]
+    pub files_error: Option<String>,
+    /// Why any part of the output may be missing.
+    #[serde(skip_serializing_if = "is_default")]
+    pub error: Option<String>,
+}
+
+/// An output stream of a finished run.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(default, rename_all = "camelCase")]
+pub struct RunStream {
+    /// The number of bytes that are stored.
+    pub size: u64,
+    /// Whether the run wrote more than that.
+    #[serde(skip_serializing_if = "is_default")]
+    pub truncated: bool,
+    /// The bytes in base64, unless the output has data.
+    #[serde(skip_serializing_if = "is_default")]
+    #[schemars(with = "String")]
+    pub content: ByteString,
+}
 
 /// What a run executes.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash, Serialize, Deserialize, JsonSchema)]
 pub enum RunKind {
     /// A job application.
+    #[default]
     Job,
     /// A command with an application's code, variables and volume.
     Command,
@@ -48,182 +244,99 @@ pub enum RunKind {
     Module,
 }
 
-/// Where a run's standard input comes from.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Input {
-    /// There is none.
-    Empty,
-    /// From the Secret with the run's name.
-    Stored,
-    /// From a client that attaches to the run. That client also receives the output, which is not logged.
-    Attached {
-        /// Whether the streams are a terminal.
-        tty: bool,
-    },
+/// Where the standard streams of a run lead.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub enum RunStreams {
+    /// The input is that of the request, and the output is stored.
+    #[default]
+    Collected,
+    /// To a client that attaches to the run. The output is not stored.
+    Attached,
+    /// The same, with a terminal.
+    Terminal,
 }
 
-/// How to run a pod once.
-#[derive(Debug, Clone)]
-pub struct RunSpec {
-    /// The name of the Job.
-    pub name: String,
-    /// What it executes.
-    pub kind: RunKind,
-    /// Its standard input.
-    pub input: Input,
-    /// How long each attempt may run.
-    pub time_limit: Duration,
-    /// How often it is repeated after a failure.
-    pub retries: u8,
-    /// How long the Job remains after it has finished.
-    pub retention: Duration,
+/// Whether the client of a run gets the result with its response.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub enum Delivery {
+    /// It waits for the result.
+    Awaited,
+    /// It received the result before the run was stored.
+    Delivered,
 }
 
-impl RunKind {
-    /// The kind of a Job; `None` if it is not a run.
+/// Why a pending run has no pod.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub enum RunObstacle {
+    /// No node can run the pod.
+    Unschedulable,
+    /// The API server rejects the pod, for example because of a quota.
+    Rejected,
+    /// The pod's image cannot be pulled now.
+    RegistryUnavailable,
+}
+
+/// How far a run is.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub enum RunState {
+    /// It waits for a node, for its module to be compiled, or for a retry.
+    #[default]
+    Pending,
+    /// It has started.
+    Running,
+    /// It has exited with code 0.
+    Succeeded,
+    /// It has finished in any other way.
+    Failed,
+}
+
+/// Why a run has finished.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub enum RunReason {
+    /// It exited, with any code.
+    Exited,
+    /// It trapped, for example after a panic or a stack overflow.
+    Trap,
+    /// It exceeded its time limit.
+    Timeout,
+    /// It exceeded its memory limit.
+    OutOfMemory,
+    /// A user canceled it.
+    Canceled,
+    /// It could not start.
+    StartFailed,
+    /// Its pod was evicted or deleted, or its node was lost. It may have done any part of its work.
+    Interrupted,
+}
+
+impl Run {
+    /// Whether it has succeeded or failed.
     #[must_use]
-    pub fn of(metadata: &ObjectMeta) -> Option<Self> {
-        let label = object::label(metadata, KIND_LABEL)?;
-        [Self::Job, Self::Command, Self::ReleaseCommand, Self::Module]
-            .into_iter()
-            .find(|kind| kind.label() == label)
+    pub fn is_finished(&self) -> bool {
+        self.status.state.is_finished()
     }
 
-    /// The value of [`KIND_LABEL`].
+    /// The images that must remain in the cluster's registry as long as the run does.
     #[must_use]
-    pub fn label(self) -> &'static str {
-        match self {
-            Self::Job => "job",
-            Self::Command => "command",
-            Self::ReleaseCommand => "release-command",
-            Self::Module => "module",
+    pub fn images(&self) -> Vec<&str> {
+        let mut images: Vec<&str> = self.spec.module.iter().map(String::as_str).collect();
+        if let Some(task) = &self.spec.task {
+            images.extend(task.pod["spec"]["containers"][0]["image"].as_str());
+            images.extend(task.data.iter().map(|data| data.image.as_str()));
         }
+        images.extend(self.status.output.data.iter().map(|data| data.image.as_str()));
+        images
     }
 }
 
-/// The pod that runs a release once. `command`, unless it is empty, replaces the program and its arguments.
-///
-/// A command gets no devices, because a replica holds them.
-#[must_use]
-pub fn release_pod(app: &App, release: &Release, command: &[String]) -> PodTemplateSpec {
-    let mut release = release.clone();
-    if !command.is_empty() {
-        release.spec.template.args.clear();
-        release.spec.template.devices.clear();
-    }
-
-    let mut container = pod::container(&release, app.status.url.clone());
-    container.ports = None;
-    if !command.is_empty() {
-        container.command = Some(command.iter().map(|word| pod::escape(word)).collect());
-    }
-    let spec = PodSpec { restart_policy: Some("Never".to_owned()), ..pod::spec(&release, container) };
-    PodTemplateSpec { metadata: Some(pod::metadata(app, &release)), spec: Some(spec) }
-}
-
-/// The pod that runs the image, the arguments, the variables and the limits of `template` outside any application.
-///
-/// It has no credentials, no key-value stores and, unless `has_network`, no network. It meets the `restricted` Pod
-/// Security Standard.
-#[must_use]
-pub fn module_pod(template: crate::Template, has_network: bool) -> PodTemplateSpec {
-    let mut release = Release::default();
-    release.spec.app = MODULE_CONTAINER.to_owned();
-    release.spec.image.clone_from(&template.image);
-    release.spec.template = crate::Template { type_: Some(crate::AppType::Job), ..template };
-
-    let mut container = pod::container(&release, None);
-    container.image_pull_policy = None;
-    container
-        .env
-        .get_or_insert_default()
-        .retain(|variable| release.spec.template.env.contains_key(&variable.name));
-    let mut spec = PodSpec { restart_policy: Some("Never".to_owned()), ..pod::spec(&release, container) };
-    restrict(&mut spec);
-
-    let mut metadata = ObjectMeta::default();
-    annotate(&mut metadata, pod::KEY_VALUE_STORE, "none");
-    if !has_network {
-        annotate(&mut metadata, NETWORK, "none");
-    }
-    PodTemplateSpec { metadata: Some(metadata), spec: Some(spec) }
-}
-
-/// Makes a pod meet the `restricted` Pod Security Standard.
-pub fn restrict(spec: &mut PodSpec) {
-    spec.security_context = Some(PodSecurityContext {
-        run_as_non_root: Some(true),
-        run_as_user: Some(NOBODY),
-        seccomp_profile: Some(SeccompProfile { type_: "RuntimeDefault".to_owned(), localhost_profile: None }),
-        ..PodSecurityContext::default()
-    });
-    for container in &mut spec.containers {
-        container.security_context = Some(SecurityContext {
-            allow_privilege_escalation: Some(false),
-            capabilities: Some(Capabilities { add: None, drop: Some(vec!["ALL".to_owned()]) }),
-            ..SecurityContext::default()
-        });
-    }
-}
-
-impl RunSpec {
-    /// The Job that runs `template` in a namespace. `app` owns it, unless the run belongs to no application.
+impl RunState {
+    /// Whether it is final.
     #[must_use]
-    pub fn job(&self, namespace: &str, app: Option<&App>, mut template: PodTemplateSpec) -> Job {
-        let pod_metadata = template.metadata.get_or_insert_default();
-        let labels = pod_metadata.labels.get_or_insert_default();
-        labels.insert(KIND_LABEL.to_owned(), self.kind.label().to_owned());
-        let labels = Some(labels.clone());
-        annotate(pod_metadata, TIME_LIMIT, &pod::seconds(self.time_limit).to_string());
-        if let (RunKind::Command, Some(app)) = (self.kind, app) {
-            pod::separate_logs(pod_metadata, app);
-        }
-        self.connect_input(pod_metadata, template.spec.get_or_insert_default());
-
-        let owned = app.map(|app| names::owned_metadata(app, String::new())).unwrap_or_default();
-        let metadata = ObjectMeta {
-            name: Some(self.name.clone()),
-            namespace: Some(namespace.to_owned()),
-            labels,
-            ..owned
-        };
-        let deadline = (START_PATIENCE + self.time_limit) * (u32::from(self.retries) + 1);
-        let spec = JobSpec {
-            backoff_limit: Some(self.retries.into()),
-            // The default would start a retry while a deleted pod is still running. This waits for a lost node instead.
-            pod_replacement_policy: (self.retries > 0).then(|| "Failed".to_owned()),
-            active_deadline_seconds: Some(pod::seconds(deadline).into()),
-            ttl_seconds_after_finished: Some(pod::seconds(self.retention)),
-            template,
-            ..JobSpec::default()
-        };
-        Job { metadata, spec: Some(spec), status: None }
+    pub fn is_finished(self) -> bool {
+        matches!(self, Self::Succeeded | Self::Failed)
     }
+}
 
-    fn connect_input(&self, metadata: &mut ObjectMeta, spec: &mut PodSpec) {
-        let Some(container) = spec.containers.first_mut() else { return };
-        match self.input {
-            Input::Empty => {}
-            Input::Stored => {
-                annotate(metadata, STDIN, &format!("{INPUT_DIRECTORY}/{INPUT_KEY}"));
-                container
-                    .volume_mounts
-                    .get_or_insert_default()
-                    .push(pod::mount(INPUT_VOLUME, INPUT_DIRECTORY));
-                let secret = SecretVolumeSource {
-                    secret_name: Some(self.name.clone()),
-                    ..SecretVolumeSource::default()
-                };
-                let volume =
-                    Volume { name: INPUT_VOLUME.to_owned(), secret: Some(secret), ..Volume::default() };
-                spec.volumes.get_or_insert_default().push(volume);
-            }
-            Input::Attached { tty } => {
-                annotate(metadata, STDIN, "session");
-                container.stdin = Some(true);
-                container.stdin_once = Some(true);
-                container.tty = Some(tty);
-            }
-        }
-    }
+fn any_object(_: &mut SchemaGenerator) -> Schema {
+    json_schema!({"type": "object", "x-kubernetes-preserve-unknown-fields": true})
 }
