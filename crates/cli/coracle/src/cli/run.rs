@@ -22,6 +22,18 @@ pub struct RunArgs {
     /// The variables and limits.
     #[command(flatten)]
     pub limits: RunLimits,
+    /// Send a file, or the regular files in a directory, to the run's working directory (repeatable).
+    ///
+    /// NAME is the path that the run sees. It defaults to PATH, or to its last component if PATH is absolute or contains
+    /// `..`. `--file .=DIR` sends the contents of DIR to the working directory itself.
+    #[arg(long = "file", value_name = "[NAME=]PATH")]
+    pub files: Vec<String>,
+    /// Download the files that the run leaves in /output to this directory.
+    #[arg(long, value_name = "DIR", conflicts_with = "detach")]
+    pub output_dir: Option<PathBuf>,
+    /// Replace files that exist in the output directory.
+    #[arg(long, requires = "output_dir", conflicts_with = "detach")]
+    pub overwrite: bool,
     /// Print the name of the run instead of waiting for it. `coracle app runs show` prints its output.
     #[arg(long, short)]
     pub detach: bool,
@@ -57,7 +69,7 @@ pub struct RunLimits {
     /// CPU limit, e.g. `500m`.
     #[arg(long, value_name = "QUANTITY")]
     pub cpu: Option<String>,
-    /// Stop the run after this long [default: 24h, or 10m for a module].
+    /// Stop the run after this long [default: the application's time limit or 24h, or 10m for a module].
     #[arg(long, value_name = "DURATION")]
     pub time_limit: Option<String>,
 }
@@ -69,10 +81,16 @@ pub enum RunsCommand {
     List,
     /// Wait for a run to finish, print its output, and exit with its exit code.
     ///
-    /// With `-o json`, describes the run without waiting.
+    /// With `-o json`, describes the run, and waits for it only with `--output-dir`.
     Show {
         /// Name of the run.
         run: String,
+        /// Download the files that the run has left in /output to this directory.
+        #[arg(long, value_name = "DIR")]
+        output_dir: Option<PathBuf>,
+        /// Replace files that exist in the output directory.
+        #[arg(long, requires = "output_dir")]
+        overwrite: bool,
     },
     /// Stop a run.
     Cancel {

@@ -7,7 +7,7 @@ use coracle_apps_api::AppId;
 use coracle_hint::WithHint as _;
 
 use super::app::input;
-use super::app::runs::{Runs, Start};
+use super::app::runs::{InputFiles, OutputDir, Runs, Start};
 use super::connection::Connection;
 use super::deploy::source::{Selection, Source};
 use super::output;
@@ -40,7 +40,12 @@ pub(super) async fn run(arguments: RunArgs) -> Result<()> {
         let run = runs.start(start).await?;
         return output::write(format!("{}\n", run.name).as_bytes());
     }
-    std::process::exit(runs.run_attached(target.config().await?, start, false).await?)
+    let output_dir = arguments
+        .output_dir
+        .as_deref()
+        .map(|path| OutputDir::create(path, arguments.overwrite))
+        .transpose()?;
+    std::process::exit(runs.run_attached(target.config().await?, start, false, output_dir.as_ref()).await?)
 }
 
 async fn request(arguments: &RunArgs) -> Result<Start> {
@@ -50,8 +55,9 @@ async fn request(arguments: &RunArgs) -> Result<Start> {
     start.parameters.extend(arguments.retention.clone().map(|duration| ("retention", duration)));
     start.parameters.extend(arguments.network.then(|| ("network", true.to_string())));
     start.idempotency_key.clone_from(&arguments.idempotency_key);
+    start.files = InputFiles::find(&arguments.files)?;
     if let Some(file) = &arguments.input {
-        start.body = input::bytes("the input", (file != Path::new("-")).then_some(file))?;
+        start.stdin = input::bytes("the input", (file != Path::new("-")).then_some(file))?;
     }
 
     let Some(source) = &arguments.source else { return Ok(start) };
@@ -61,7 +67,6 @@ async fn request(arguments: &RunArgs) -> Result<Start> {
         return Ok(start);
     }
     let base = source.dir().unwrap_or(Path::new(".")).to_owned();
-    let module = source.body(&Selection { base, ..Selection::default() }).await?;
-    start.set_module(module);
+    start.module = Some(source.body(&Selection { base, ..Selection::default() }).await?);
     Ok(start)
 }

@@ -3,83 +3,38 @@
 //! The server stops an attached run when its client disconnects, and deletes every run later, so nothing here has to
 //! clean up.
 
+mod attached;
+mod input_files;
+mod output_dir;
 mod session;
+mod start;
 
-use std::io::IsTerminal as _;
-use std::time::Duration;
+use std::fs::File;
+use std::io::{IsTerminal as _, Write};
 
 use anyhow::{Context as _, Result, anyhow};
-use coracle_apps_api::{AppId, Run, RunReason, RunState};
+use coracle_apps_api::{AppId, Output, OutputFile, Run, RunReason};
 use coracle_dialer::http_client::full;
 use coracle_hint::Message;
-use coracle_util::backoff::Backoff;
-use http::header::CONTENT_TYPE;
 use http::{Method, Request};
 use http_body_util::BodyExt as _;
 
+pub(crate) use self::input_files::InputFiles;
+pub(crate) use self::output_dir::OutputDir;
+pub(crate) use self::start::Start;
 use super::client::{decode, escape, list_all};
 use crate::cli::{AppOutput, RunLimits, RunsCommand};
 use crate::commands::connection::{Connection, status_of};
-use crate::commands::{output, shutdown_signal};
+use crate::commands::output;
 use crate::terminal;
 
 /// The exit code if a run has none of its own, as with `docker run`.
 const NOT_RUN_EXIT_CODE: i32 = 125;
-/// The exit codes that a shell reports after SIGINT and SIGPIPE.
-const INTERRUPTED_EXIT_CODE: i32 = 130;
-const BROKEN_PIPE_EXIT_CODE: i32 = 141;
-/// The pause between checks whether a run is ready for its client. It doubles up to the maximum.
-const PAUSE_MIN: Duration = Duration::from_millis(10);
-const PAUSE_MAX: Duration = Duration::from_millis(100);
-/// How long a run may be pending before the reason is printed.
-const QUIET_PERIOD: Duration = Duration::from_secs(3);
 
 /// The runs of an application, or those of a namespace's modules.
 pub(crate) struct Runs {
     connection: Connection,
     path: String,
-}
-
-/// A request that starts a run.
-#[derive(Default)]
-pub(crate) struct Start {
-    pub(crate) parameters: Vec<(&'static str, String)>,
-    content_type: Option<String>,
-    pub(crate) idempotency_key: Option<String>,
-    pub(crate) body: Vec<u8>,
-}
-
-impl Start {
-    pub(crate) fn with_limits(limits: &RunLimits) -> Self {
-        let mut parameters: Vec<_> = limits.env.iter().map(|variable| ("env", variable.clone())).collect();
-        for (name, value) in
-            [("memory", &limits.memory), ("cpu", &limits.cpu), ("timeLimit", &limits.time_limit)]
-        {
-            parameters.extend(value.clone().map(|value| (name, value)));
-        }
-        Self { parameters, ..Self::default() }
-    }
-
-    /// Makes the module the body. If the body is already the standard input, the two become a form (RFC 7578).
-    pub(crate) fn set_module(&mut self, module: Vec<u8>) {
-        let stdin = std::mem::replace(&mut self.body, module);
-        if stdin.is_empty() {
-            return;
-        }
-        // Neither part can contain its own digest.
-        let boundary = coracle_images::Digest::of(&[&self.body[..], &stdin].concat()).to_hex();
-        let mut form = Vec::new();
-        for (name, content) in [("module", &self.body), ("stdin", &stdin)] {
-            form.extend(
-                format!("--{boundary}\r\nContent-Disposition: form-data; name=\"{name}\"\r\n\r\n").bytes(),
-            );
-            form.extend_from_slice(content);
-            form.extend_from_slice(b"\r\n");
-        }
-        form.extend(format!("--{boundary}--\r\n").bytes());
-        self.body = form;
-        self.content_type = Some(format!("multipart/form-data; boundary={boundary}"));
-    }
 }
 
 impl Runs {
@@ -103,7 +58,7 @@ impl Runs {
         let tty = std::io::stdin().is_terminal()
             && std::io::stdout().is_terminal()
             && std::io::stderr().is_terminal();
-        self.run_attached(config, start, tty).await
+        self.run_attached(config, start, tty, None).await
     }
 
     /// Runs a subcommand of `coracle app runs`.
@@ -127,14 +82,12 @@ impl Runs {
                 let table = output::table(&["NAME", "KIND", "STATE", "REASON", "EXIT CODE", "CREATED"], rows);
                 output::print(format, &serde_json::json!({"items": runs}), &table)
             }
-            RunsCommand::Show { run } if format == AppOutput::Json => {
-                output::print(format, &self.call(Method::GET, &run, "").await?, "")
-            }
-            RunsCommand::Show { run } => {
-                let run = self.wait_until_finished(&run).await?;
-                self.copy(&run.name, "stdout", std::io::stdout()).await?;
-                self.copy(&run.name, "stderr", std::io::stderr()).await?;
-                std::process::exit(conclude(&run))
+            RunsCommand::Show { run, output_dir, overwrite } => {
+                let output_dir = output_dir.map(|path| OutputDir::create(&path, overwrite)).transpose()?;
+                match format {
+                    AppOutput::Json => self.describe(&run, output_dir.as_ref()).await,
+                    AppOutput::Text => std::process::exit(self.show(&run, output_dir.as_ref()).await?),
+                }
             }
             RunsCommand::Cancel { run } => {
                 let run = self.call(Method::POST, &run, "/cancel?wait=true").await?;
@@ -153,27 +106,8 @@ impl Runs {
         list_all(&self.connection, &self.path).await.context("failed to list runs")
     }
 
-    /// Copies one output stream of a run.
-    async fn copy(&self, run: &str, stream: &str, mut to: impl std::io::Write) -> Result<()> {
-        let request = Request::get(format!("{}/{}/{stream}", self.path, escape(run))).body(full(""))?;
-        let mut body = self.connection.send(request).await?.into_body();
-        while let Some(frame) = body.frame().await {
-            to.write_all(&frame.context("failed to read the output")?.into_data().unwrap_or_default())?;
-        }
-        Ok(to.flush()?)
-    }
-
     pub(crate) async fn start(&self, start: Start) -> Result<Run> {
-        let query: Vec<_> =
-            start.parameters.iter().map(|(name, value)| format!("{name}={}", escape(value))).collect();
-        let mut request = Request::post(format!("{}?{}", self.path, query.join("&")));
-        if let Some(content_type) = start.content_type {
-            request = request.header(CONTENT_TYPE, content_type);
-        }
-        if let Some(key) = start.idempotency_key {
-            request = request.header("idempotency-key", key);
-        }
-        let response = self.connection.send(request.body(full(start.body))?).await;
+        let response = self.connection.send(start.into_request(&self.path)?).await;
         let response = response.map_err(|error| match status_of(&error) {
             Some(status) => Message::parse(&status.message).into_error(),
             None => error,
@@ -181,55 +115,55 @@ impl Runs {
         decode(response.context("failed to start the run")?.into_body()).await
     }
 
-    pub(crate) async fn run_attached(
-        &self,
-        config: kube::Config,
-        mut start: Start,
-        tty: bool,
-    ) -> Result<i32> {
-        start.parameters.extend([("attach", true.to_string()), ("tty", tty.to_string())]);
-        let interrupted = shutdown_signal();
-        let run = self.start(start).await?;
-        let name = run.name.clone();
-
-        let session = async {
-            if self.wait_until_started(run).await?.state == RunState::Running {
-                match session::attach(config, &format!("{}/{name}", self.path), tty).await {
-                    // A reader such as `head` has closed stdout, which has stopped the run.
-                    Err(error) if is_broken_pipe(&error) => return Ok(BROKEN_PIPE_EXIT_CODE),
-                    result => result.with_context(|| format!("failed to attach to run {name}"))?,
-                }
-            }
-            Ok(conclude(&self.wait_until_finished(&name).await?))
+    /// Prints a run as JSON. It waits for the run only to download its files.
+    async fn describe(&self, name: &str, output_dir: Option<&OutputDir>) -> Result<()> {
+        let Some(output_dir) = output_dir else {
+            return output::print(AppOutput::Json, &self.call(Method::GET, name, "").await?, "");
         };
-        tokio::select! {
-            // Exit code 1 would look like the module's own.
-            result = session => Ok(result.unwrap_or_else(|error: anyhow::Error| {
-                terminal::error(&error);
-                NOT_RUN_EXIT_CODE
-            })),
-            result = interrupted => {
-                result?;
-                // This frees the resources of a pending run sooner than the server would.
-                let _ = tokio::time::timeout(QUIET_PERIOD, self.call(Method::POST, &name, "/cancel")).await;
-                Ok(INTERRUPTED_EXIT_CODE)
-            }
-        }
+        let run = self.wait_until_finished(name).await?;
+        warn_about_missing(&run);
+        self.download(&run, output_dir).await?;
+        output::print(AppOutput::Json, &run, "")
     }
 
-    async fn wait_until_started(&self, mut run: Run) -> Result<Run> {
-        let started_at = tokio::time::Instant::now();
-        let mut backoff = Backoff::new(PAUSE_MIN, PAUSE_MAX);
-        let mut reported = None;
-        while run.state == RunState::Pending {
-            if started_at.elapsed() >= QUIET_PERIOD && run.message != reported {
-                run.message.iter().for_each(|message| terminal::note(output::printable(message)));
-                reported = run.message;
-            }
-            backoff.sleep().await;
-            run = self.call(Method::GET, &run.name, "").await?;
+    /// Prints the output of a run once it has finished, and returns the code to exit with.
+    async fn show(&self, name: &str, output_dir: Option<&OutputDir>) -> Result<i32> {
+        let run = self.wait_until_finished(name).await?;
+        let streams = async {
+            self.copy(name, "stdout?partial=true", std::io::stdout()).await?;
+            self.copy(name, "stderr?partial=true", std::io::stderr()).await
+        };
+        match streams.await {
+            // An attached run stores its files, but not its streams.
+            Err(error) if output_dir.is_some() && has_status(&error, 409) => {}
+            copied => copied?,
         }
-        Ok(run)
+
+        warn_about_missing(&run);
+        let exit_code = conclude(&run);
+        if let Some(output_dir) = output_dir {
+            self.download(&run, output_dir).await?;
+        }
+        Ok(exit_code)
+    }
+
+    async fn download(&self, run: &Run, output_dir: &OutputDir) -> Result<()> {
+        let fetch = async |file: &OutputFile, to: &File| {
+            let segments: Vec<String> = file.path.split('/').map(escape).collect();
+            self.copy(&run.name, &format!("files/{}", segments.join("/")), to).await
+        };
+        let saved = output_dir.save(&run.output.files, fetch).await;
+        saved.with_context(|| format!("failed to download the files of run {}", run.name))
+    }
+
+    /// Copies an output stream or a file of a run. `resource` is relative to the run's path.
+    async fn copy(&self, run: &str, resource: &str, mut to: impl Write) -> Result<()> {
+        let request = Request::get(format!("{}/{}/{resource}", self.path, escape(run))).body(full(""))?;
+        let mut body = self.connection.send(request).await?.into_body();
+        while let Some(frame) = body.frame().await {
+            to.write_all(&frame.context("failed to read the output")?.into_data().unwrap_or_default())?;
+        }
+        Ok(to.flush()?)
     }
 
     async fn wait_until_finished(&self, name: &str) -> Result<Run> {
@@ -271,6 +205,50 @@ fn conclude(run: &Run) -> i32 {
     }
 }
 
-fn is_broken_pipe(error: &anyhow::Error) -> bool {
-    error.downcast_ref::<std::io::Error>().is_some_and(|error| error.kind() == std::io::ErrorKind::BrokenPipe)
+fn warn_about_missing(run: &Run) {
+    for warning in missing_output(&run.output) {
+        terminal::warning(output::printable(&warning));
+    }
+}
+
+/// What the server has not stored. `truncated` is no loss: it refers only to the description of the run.
+fn missing_output(output: &Output) -> Vec<String> {
+    let mut warnings = Vec::new();
+    if let Some(cause) = &output.output_error {
+        warnings.push(format!("the output may be incomplete: {cause}"));
+    }
+    if output.incomplete {
+        warnings.push("the end of stdout or stderr was not stored".to_owned());
+    }
+    if let Some(cause) = &output.files_error {
+        warnings.push(format!("some output files are missing: {cause}"));
+    }
+    warnings
+}
+
+fn has_status(error: &anyhow::Error, code: u16) -> bool {
+    status_of(error).is_some_and(|status| status.code == code)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn warns_only_about_output_that_was_not_stored() {
+        assert!(missing_output(&Output { truncated: true, ..Output::default() }).is_empty());
+
+        let output = Output {
+            incomplete: true,
+            output_error: Some("the node was lost".to_owned()),
+            files_error: Some("too many files".to_owned()),
+            ..Output::default()
+        };
+        let expected = [
+            "the output may be incomplete: the node was lost",
+            "the end of stdout or stderr was not stored",
+            "some output files are missing: too many files",
+        ];
+        assert_eq!(missing_output(&output), expected);
+    }
 }
