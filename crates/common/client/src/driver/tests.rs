@@ -7,7 +7,9 @@ use coracle_objects::action::Write;
 use coracle_objects::object;
 use coracle_objects::reason::Reason;
 use coracle_test_support::fake_api::FakeApi;
+use http::{Request, Response};
 use k8s_openapi::api::core::v1::ConfigMap;
+use kube::client::Body;
 use serde_json::json;
 
 use super::*;
@@ -56,14 +58,61 @@ impl Controller for Copier {
 
 /// Runs the controller until the returned token is canceled.
 fn run(api: &FakeApi) -> (CancellationToken, metrics::ControllerSeries) {
+    run_with(api, api.client("controller"))
+}
+
+fn run_with(api: &FakeApi, client: kube::Client) -> (CancellationToken, metrics::ControllerSeries) {
     let stop = CancellationToken::new();
     let maps = Informers::new(api.client("informers"), stop.clone()).get::<ConfigMap>();
-    let driver = Driver::new(api.client("controller"), Copier { maps: maps.clone() })
+    let driver = Driver::new(client, Copier { maps: maps.clone() })
         .workers(2)
         .watch(&maps, |change, queue| queue.add(ObjectKey::of(&**change.object())));
     let metrics = driver.executor.metrics.clone();
     tokio::spawn(driver.run(stop.clone()));
     (stop, metrics)
+}
+
+/// When a write takes effect that has been reported as failed.
+#[derive(Clone, Copy, Debug)]
+enum Commit {
+    BeforeRetry,
+    AfterRetry,
+}
+
+/// A client whose first requests fail with `codes`. The very first still takes effect, next to the one after them.
+fn client_with_late_commit(api: &FakeApi, codes: &'static [u16], commit: Commit) -> kube::Client {
+    let client = api.client("controller");
+    let mut codes = codes.iter().copied();
+    let mut in_flight: Option<Request<Body>> = None;
+    let service = tower::service_fn(move |request: Request<Body>| {
+        if let Some(code) = codes.next() {
+            in_flight = in_flight.take().or(Some(request));
+            let response = Response::builder().status(code).body(Body::empty()).unwrap();
+            return std::future::ready(kube::Result::<Response<Body>>::Ok(response)).boxed();
+        }
+        forward(client.clone(), request, in_flight.take(), commit).boxed()
+    });
+    kube::Client::new(service, "default")
+}
+
+async fn forward(
+    client: kube::Client,
+    request: Request<Body>,
+    late: Option<Request<Body>>,
+    commit: Commit,
+) -> kube::Result<Response<Body>> {
+    let Some(late) = late else { return client.send(request).await };
+    match commit {
+        Commit::BeforeRetry => {
+            client.send(late).await?;
+            client.send(request).await
+        }
+        Commit::AfterRetry => {
+            let response = client.send(request).await;
+            client.send(late).await?;
+            response
+        }
+    }
 }
 
 fn map(name: &str) -> serde_json::Value {
@@ -120,6 +169,24 @@ async fn retries_rejected_write() {
     api.set_unavailable("controller", false);
     copies(&api, "a", 1).await;
     stop.cancel();
+}
+
+#[tokio::test(start_paused = true)]
+async fn create_with_unknown_outcome_is_not_duplicated() {
+    // A rejected retry does not prove that the first write has failed.
+    let failures: [&'static [u16]; 2] = [&[504], &[500, 403, 503]];
+    for codes in failures {
+        for commit in [Commit::BeforeRetry, Commit::AfterRetry] {
+            let api = FakeApi::default();
+            api.put("configmaps", map("a"));
+            let (stop, _) = run_with(&api, client_with_late_commit(&api, codes, commit));
+            tokio::time::sleep(Duration::from_secs(60)).await;
+
+            let names = api.names("configmaps");
+            assert_eq!(names.len(), 2, "{codes:?} {commit:?}: {names:?}");
+            stop.cancel();
+        }
+    }
 }
 
 #[tokio::test(start_paused = true)]
