@@ -39,5 +39,10 @@ pub const VERSION: &str = "v1.37.0+coracle";
 /// The endpoint that resets a namespace, on a server with [`faults`] enabled.
 pub const RESET_PATH: &str = "/coracle/v1/reset";
 
+/// A request extension with which a dry-run create is checked against ResourceQuotas as if nothing were used, so that
+/// they reject only an object that can never fit. It has no effect on other requests. Only in-process callers can set it.
+#[derive(Debug, Clone, Copy)]
+pub struct IgnoreQuotaUsage;
+
 /// A watch with at least this `timeoutSeconds` gets few bookmarks, to save traffic on metered links.
 pub const QUIET_WATCH_TIMEOUT_S: u32 = 6 * 3600;

@@ -220,6 +220,7 @@ fn call(info: RequestInfo, body: Bytes) -> Call {
         field_manager: MANAGER.to_owned(),
         field_validation: FieldValidation::Ignore,
         dry_run: false,
+        ignores_quota_usage: false,
         create_denial: None,
         user_agent: MANAGER.to_owned(),
         body,

@@ -508,6 +508,8 @@ pub struct Call {
     pub field_validation: FieldValidation,
     /// `dryRun=All` in the query of a create, update or patch. Deletions use `DeleteOptions` instead.
     pub dry_run: bool,
+    /// Whether this is a dry run with the extension [`coracle_api::IgnoreQuotaUsage`].
+    pub ignores_quota_usage: bool,
     /// The error if the user is not authorized to create the object. Set only for a PUT or apply, which may
     /// create it.
     pub create_denial: Option<Box<Status>>,

@@ -1,4 +1,4 @@
-//! Apps: validates Apps, prevents escalation through them, and reserves Releases for the controller.
+//! Apps: validates Apps, prevents escalation through them, and reserves Releases and Runs for the controllers.
 //!
 //! The App controller acts with its own permissions, so a user who changes an App must be allowed to use what the change
 //! adds. A rollback is such a change. What the App already has needs no permission, so that a user can be limited to
@@ -8,7 +8,7 @@ use coracle_api::field::FieldError;
 use coracle_api::meta;
 use coracle_api::status::Status;
 use coracle_apps_types::validation::{self, InvalidSetting};
-use coracle_apps_types::{AppSpec, GROUP, Release, Template, names};
+use coracle_apps_types::{AppSpec, GROUP, Release, RunState, Template, names, runner};
 use coracle_authorization::rbac::Target;
 use coracle_host_ownership::claims;
 use coracle_objects::gateway;
@@ -21,6 +21,8 @@ use crate::admission::{Attributes, Handles, Operation, Plugin, get_or_insert};
 
 /// The user of the App controller, the garbage collector and the namespace controller.
 const CONTROLLER_MANAGER: &str = "system:kube-controller-manager";
+/// The user with which servers record runs.
+pub(crate) const RUN_CONTROLLER: &str = "system:run-controller";
 
 /// The groups and resources whose objects receive the requests for a host.
 const HOST_USERS: [(&str, &str); 5] = [
@@ -38,7 +40,8 @@ impl Plugin for Apps {
     fn handles(&self, attributes: &Attributes<'_>) -> bool {
         let is_write = matches!(attributes.operation, Operation::Create | Operation::Update);
         let writes_spec = attributes.row.is(GROUP, "apps") && is_write && attributes.subresource != "status";
-        writes_spec || attributes.row.is(GROUP, "releases")
+        let writes_run = attributes.row.is(GROUP, "runs") && is_write;
+        writes_spec || writes_run || attributes.row.is(GROUP, "releases")
     }
 
     fn admit<'a>(
@@ -62,6 +65,8 @@ impl Plugin for Apps {
         Box::pin(async move {
             if attributes.row.is(GROUP, "releases") {
                 check_release(attributes, object)
+            } else if attributes.row.is(GROUP, "runs") {
+                check_run(attributes, object)
             } else if attributes.subresource == "scale" {
                 check_scale(attributes, object, handles).await
             } else {
@@ -96,6 +101,21 @@ fn check_release(attributes: &Attributes<'_>, release: &Value) -> Result<(), Sta
         return Ok(());
     }
     Err(attributes.forbidden("only the App controller writes Releases"))
+}
+
+/// The Run controller creates the pod in a Run with its own permissions.
+fn check_run(attributes: &Attributes<'_>, run: &Value) -> Result<(), Status> {
+    if !matches!(attributes.user.name.as_str(), RUN_CONTROLLER | CONTROLLER_MANAGER) {
+        return Err(attributes.forbidden("only the App and Run controllers write Runs"));
+    }
+    if let Some(old) = attributes.old
+        && RunState::deserialize(&old["status"]["state"]).is_ok_and(RunState::is_finished)
+        && old["status"] != run["status"]
+    {
+        let error = FieldError::forbidden("status", "the status of a finished Run is immutable");
+        return Err(Status::invalid(GROUP, "Run", attributes.name, vec![error]));
+    }
+    Ok(())
 }
 
 async fn check_scale(attributes: &Attributes<'_>, scale: &Value, handles: &Handles) -> Result<(), Status> {
@@ -226,6 +246,9 @@ impl Request<'_> {
         }
 
         let repository = image.path().split_once('/').map_or("", |(_, repository)| repository);
+        if repository == runner::DATA_REPOSITORY {
+            return Err(reject("an image outside the repository for the data of runs"));
+        }
         if repository == meta::name(self.app) || self.has_released(&new.image).await? {
             return Ok(());
         }

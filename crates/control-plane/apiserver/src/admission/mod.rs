@@ -53,6 +53,7 @@ use crate::outbound::Outbound;
 use crate::resources::{Lister, ResourceRow};
 use metrics::{Run, RunSeries};
 
+pub(crate) use apps::RUN_CONTROLLER;
 pub(crate) use metrics::AdmissionMetrics;
 
 /// The API group of policies and webhook configurations.

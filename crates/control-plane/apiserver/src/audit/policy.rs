@@ -132,10 +132,11 @@ impl Policy {
         let Some(rule) = self.rules.iter().find(|rule| rule.matches(attributes)) else {
             return RequestAuditConfig::default();
         };
-        // Never log bodies that contain secrets.
+        // Never log bodies that contain secrets, or the input and output of runs.
         let is_secret = matches!(
             attributes.target,
             Target::Resource { plural: "secrets" | "tokenreviews", .. }
+                | Target::Resource { group: coracle_apps_types::GROUP, plural: "runs", .. }
                 | Target::Resource { subresource: Some("token"), .. }
         );
         RequestAuditConfig {
@@ -229,6 +230,26 @@ rules:
         let health =
             Attributes { user: "ann", groups: &[], verb: "get", target: Target::Path("/healthz/ping") };
         assert_eq!(policy.evaluate(&health).level, Level::None);
+    }
+
+    // Threat model: Runs
+    #[test]
+    fn bodies_of_runs_are_never_logged() {
+        let policy =
+            Policy::parse("{apiVersion: audit.k8s.io/v1, kind: Policy, rules: [{level: Request}]}").unwrap();
+        for (group, expected) in
+            [(coracle_apps_types::GROUP, Level::Metadata), ("example.com", Level::Request)]
+        {
+            let target = Target::Resource {
+                group,
+                plural: "runs",
+                subresource: None,
+                namespace: Some("n"),
+                name: None,
+            };
+            let create = Attributes { user: "ann", groups: &[], verb: "create", target };
+            assert_eq!(policy.evaluate(&create).level, expected, "{group}");
+        }
     }
 
     #[test]

@@ -39,7 +39,11 @@ impl Registry {
         let mut decoded = bodies::decode_object(row, call)?;
         // Neither the field manager nor admission sees what the client sent in these fields.
         kinds::clear_system_fields(&mut decoded.value);
-        let managers = FieldTracking::Track(&call.field_manager);
+        let managers = if self.settings(row).tracks_fields {
+            FieldTracking::Track(&call.field_manager)
+        } else {
+            FieldTracking::Done
+        };
         let (body, mut warnings) =
             self.create_object(row, call, namespace, ServedObject(decoded.value), managers).await?;
 
@@ -230,16 +234,22 @@ impl Registry {
         let write = TenantWrite { user: &call.user, row, key: &key, bytes: stored.json.len(), old_bytes: 0 };
         self.admit_to_store(write).await?;
 
-        let write = Write { row, key: &key, expected: 0, old: None, op: WriteOp::Put(object, &stored) };
-        let prepared = write.prepare(self, reservation).await?;
+        if call.ignores_quota_usage {
+            quotas::check_hard_limits(self, row, &object).await?;
+        }
 
-        // A dry run is prepared too, so that it fails if it would exceed a quota.
+        let write = Write { row, key: &key, expected: 0, old: None, op: WriteOp::Put(object, &stored) };
         let found = if call.dry_run {
+            // A dry run is prepared too, so that it fails if it would exceed a quota.
+            if !call.ignores_quota_usage {
+                write.prepare(self, reservation).await?;
+            }
             match storage::get(&*self.0.storage.kv, key.bytes()).await? {
                 None => return Ok(CreateOutcome::Stored(without_version(&stored))),
                 found => found,
             }
         } else {
+            let prepared = write.prepare(self, reservation).await?;
             let has_guards = prepared.has_guards();
             match prepared.commit().await? {
                 TxnOutcome::Committed(revision) => {

@@ -52,6 +52,8 @@ pub(crate) struct KindSettings {
     pub(crate) has_ttl: bool,
     /// Whether back-to-back writes of an object are rare, so that caching its parsed value does not pay.
     pub(crate) is_seldom_rewritten: bool,
+    /// Whether a created object gets `managedFields`. Updates of an object without them add none.
+    pub(crate) tracks_fields: bool,
     /// Whether admission reads this kind. It reads from the cache without waiting, so writers wait for the
     /// cache instead.
     pub(crate) is_read_by_admission: bool,
@@ -82,6 +84,7 @@ pub(super) const fn kind(group: &'static str, plural: &'static str) -> KindSetti
         garbage_collection: GarbageCollection::DeleteDependents,
         has_ttl: false,
         is_seldom_rewritten: false,
+        tracks_fields: true,
         is_read_by_admission: false,
         update_subresources: &[],
         reset_phase: ResetPhase::Bulk,
@@ -128,6 +131,11 @@ impl KindSettings {
 
     pub(super) const fn seldom_rewritten(mut self) -> Self {
         self.is_seldom_rewritten = true;
+        self
+    }
+
+    pub(super) const fn without_field_tracking(mut self) -> Self {
+        self.tracks_fields = false;
         self
     }
 

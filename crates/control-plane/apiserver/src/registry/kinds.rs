@@ -86,6 +86,7 @@ pub(super) static KINDS: &[KindSettings] = &[
         .with(|_| Box::new(parameters::PolicyBindingStrategy { policies: "validatingadmissionpolicies" })),
     kind(ADMISSION, "validatingwebhookconfigurations").updated_conditionally().read_by_admission(),
     kind("apiregistration.k8s.io", "apiservices").updated_conditionally(),
+    kind(coracle_apps_types::GROUP, "runs").without_field_tracking(),
     kind("batch", "jobs")
         .gc_policy(GarbageCollection::OrphanDependents)
         .with(|_| Box::new(jobs::JobStrategy)),

@@ -112,11 +112,7 @@ pub(super) async fn charge_quotas<'a>(
     let is_too_high = old.is_some_and(|old| quota::is_usage_stale(kind.1, old, now));
     let mut affected = Vec::new();
     for quota in quotas(registry, namespace).await? {
-        let is_itself = row.is("", "resourcequotas") && quota.name() == meta::name(object);
-        let Some(value) = quota.value().filter(|_| !is_itself) else { continue };
-        if !registry.0.initializes_quotas && value.pointer("/status/hard").is_none() {
-            continue;
-        }
+        let Some(value) = enforced(registry, &quota, row, object) else { continue };
         if old.is_none()
             && let Some(message) = quota::missing_requirements(&value, kind, object)
         {
@@ -148,6 +144,38 @@ pub(super) async fn charge_quotas<'a>(
         }
     }
     Ok(Some(guard))
+}
+
+/// Checks a new object against the quotas of its namespace as if nothing were used.
+///
+/// # Errors
+/// 403 if it exceeds a quota by itself, or omits a resource that a quota requires.
+pub(super) async fn check_hard_limits(
+    registry: &Registry,
+    row: &ResourceRow,
+    object: &Value,
+) -> Result<(), Status> {
+    let kind = (&*row.stored.group, &*row.stored.plural);
+    let now = crate::clock::now();
+    for quota in quotas(registry, meta::namespace(object)).await? {
+        let Some(mut unused) = enforced(registry, &quota, row, object) else { continue };
+        if let Some(message) = quota::missing_requirements(&unused, kind, object) {
+            return Err(forbidden(row, object, &message));
+        }
+
+        unused["status"] = quota::compute_status(&unused, std::iter::empty(), now);
+        quota::status_after_change(&unused, kind, None, Some(object), now)
+            .map_err(|message| forbidden(row, object, &message))?;
+    }
+    Ok(())
+}
+
+/// Parses a quota, unless it does not apply to writes of `object`.
+fn enforced(registry: &Registry, quota: &Object, row: &ResourceRow, object: &Value) -> Option<Value> {
+    if row.is("", "resourcequotas") && quota.name() == meta::name(object) {
+        return None;
+    }
+    quota.value().filter(|value| registry.0.initializes_quotas || value.pointer("/status/hard").is_some())
 }
 
 /// Reads a quota and its mod revision from the store.

@@ -15,6 +15,7 @@ use coracle_api::status::Status;
 use coracle_api::user::UserInfo;
 use parking_lot::Mutex;
 
+use crate::admission::RUN_CONTROLLER;
 use crate::registry::Registry;
 use crate::request::{acting_node, tenant_of};
 use crate::resources::ResourceRow;
@@ -183,7 +184,7 @@ impl StoreUsage {
 fn is_controller(user: &UserInfo) -> bool {
     matches!(
         user.name.as_str(),
-        "system:kube-controller-manager" | "system:kube-scheduler" | "system:apps-api"
+        "system:kube-controller-manager" | "system:kube-scheduler" | "system:apps-api" | RUN_CONTROLLER
     ) || user.service_account().is_some_and(|(namespace, _)| namespace == "kube-system")
 }
 

@@ -18,6 +18,7 @@ mod patches;
 mod permissions;
 mod pods;
 mod quotas;
+mod runs;
 mod selectable_fields;
 mod shared;
 
@@ -58,6 +59,7 @@ fn call(method: Method, uri: &str, body: &Value) -> Call {
     let info = RequestInfo::parse(&method, path, query);
     Call {
         dry_run: info.query.get("dryRun") == Some("All"),
+        ignores_quota_usage: false,
         info,
         user: UserInfo::new("tester", [UserInfo::MASTERS]),
         format: ObjectFormat::default(),

@@ -42,8 +42,11 @@ async fn every_namespaced_kind_has_a_valid_seed() {
     let discovery = Discovery::new(subject.client()).run().await.unwrap();
     for (resource, capabilities) in discovery.groups().flat_map(|group| group.resources_by_stability()) {
         let is_stored = ["create", "list"].iter().all(|verb| capabilities.supports_operation(verb));
-        // Only the App controller writes Releases.
-        if is_stored && capabilities.scope == Scope::Namespaced && resource.kind != "Release" {
+        // Only controllers write Releases and Runs.
+        if is_stored
+            && capabilities.scope == Scope::Namespaced
+            && !matches!(resource.kind.as_str(), "Release" | "Run")
+        {
             assert!(
                 seeds.iter().any(|seed| seed["kind"] == resource.kind),
                 "add a seed for {}",

@@ -54,6 +54,24 @@ async fn quota_is_exact_under_concurrent_creates() {
 }
 
 #[tokio::test]
+async fn dry_run_that_ignores_usage_fails_only_if_the_object_can_never_fit() {
+    let (registry, _shutdown) = registry().await;
+    send(&registry, Method::POST, MAPS, map("a", "1")).await.unwrap();
+    let uri = "/api/v1/namespaces/ns/resourcequotas";
+    send(&registry, Method::POST, uri, quota(json!({"configmaps": "1", "secrets": "0"}))).await.unwrap();
+    for (plural, ignores_quota_usage, expected) in
+        [("configmaps", false, Some(403)), ("configmaps", true, None), ("secrets", true, Some(403))]
+    {
+        let uri = format!("/api/v1/namespaces/ns/{plural}?dryRun=All");
+        let request =
+            Call { ignores_quota_usage, ..call(Method::POST, &uri, &json!({"metadata": {"name": "b"}})) };
+        let denial = registry.handle(&request).await.err();
+        assert_eq!(denial.as_ref().map(Status::http_code), expected, "{plural}: {denial:?}");
+    }
+    assert_eq!(get(&registry, &format!("{MAPS}/b")).await.unwrap_err().code, 404);
+}
+
+#[tokio::test]
 async fn new_limits_are_counted_at_their_first_use() {
     let (registry, _shutdown) = registry().await;
     send(&registry, Method::POST, MAPS, map("a", "1")).await.unwrap();

@@ -344,6 +344,28 @@ mod tests {
         assert!(has("admin", "create", "pods") && has("admin", "get", "resourcequotas"));
     }
 
+    // Threat model: Runs
+    #[test]
+    fn viewers_cannot_read_runs() {
+        let index = index();
+        let group = coracle_apps_types::GROUP;
+        let target =
+            Target::Resource { group, plural: "runs", subresource: None, namespace: Some("n"), name: None };
+        let has = |role: &str, verb: &str| {
+            index.role(None, role).unwrap().iter().any(|rule| rule.allows(verb, &target))
+        };
+        for verb in ["get", "list", "watch", "delete", "deletecollection"] {
+            assert!(has("admin", verb) && has("edit", verb) && !has("view", verb), "{verb}");
+        }
+        for verb in ["create", "update", "patch"] {
+            assert!(!has("admin", verb), "{verb}");
+            assert!(
+                may(&index, "system:kube-controller-manager", &[], verb, "apps.coracle.dev runs"),
+                "{verb}"
+            );
+        }
+    }
+
     #[test]
     fn only_missing_rules_are_added() {
         let desired = cluster_role("r", None, &parse_rules("get list | core | pods"));

@@ -2,6 +2,7 @@
 
 use axum::body::{Body, HttpBody};
 use bytes::Bytes;
+use coracle_api::IgnoreQuotaUsage;
 use coracle_api::field::{FieldError, FieldErrors};
 use coracle_api::status::Status;
 use coracle_api::user::UserInfo;
@@ -82,6 +83,7 @@ pub(super) fn build_call(
         field_manager,
         field_validation,
         dry_run,
+        ignores_quota_usage: dry_run && parts.extensions.get::<IgnoreQuotaUsage>().is_some(),
         create_denial: None,
         user_agent: user_agent.to_owned(),
         body,
@@ -182,6 +184,22 @@ mod tests {
         );
         let long = format!("fieldManager={}", "x".repeat(FIELD_MANAGER_BYTES_MAX + 1));
         assert!(options(Method::PUT, &long).unwrap_err().contains("fieldManager: Too long"));
+    }
+
+    #[test]
+    fn only_dry_runs_can_ignore_quota_usage() {
+        for (query, has_extension, expected) in
+            [("dryRun=All", true, true), ("dryRun=All", false, false), ("", true, false)]
+        {
+            let (mut parts, ()) = http::Request::new(()).into_parts();
+            if has_extension {
+                parts.extensions.insert(IgnoreQuotaUsage);
+            }
+            let info = RequestInfo::parse(&Method::POST, "/api/v1/namespaces/n/pods", Some(query));
+            let call =
+                build_call(&parts, &info, UserInfo::anonymous(), Bytes::new(), ObjectFormat::default());
+            assert_eq!(call.unwrap().ignores_quota_usage, expected, "{query} {has_extension}");
+        }
     }
 
     #[test]

@@ -278,7 +278,9 @@ const APPS_TO_ADMIN: &str = "\
     delete get update | registry.coracle.dev | repositories";
 const APPS_TO_EDIT: &str = "\
     create delete deletecollection patch update | apps.coracle.dev | apps apps/scale
-    create delete | apps.coracle.dev | apps/run";
+    create delete | apps.coracle.dev | apps/run
+    delete deletecollection get list watch | apps.coracle.dev | runs";
+/// Excludes Runs, which contain their input and output.
 const APPS_TO_VIEW: &str = "\
     get list watch | apps.coracle.dev | apps apps/scale apps/status releases
     get | apps.coracle.dev | apps/log apps/run";
@@ -293,7 +295,7 @@ const CORACLE_CONTROLLERS: &str = "\
     create | networking.k8s.io | ingressclasses ingresses
     create | rbac.authorization.k8s.io | rolebindings roles
     create | apps | controllerrevisions daemonsets deployments replicasets
-    create | apps.coracle.dev | releases
+    create | apps.coracle.dev | releases runs
     create | autoscaling | horizontalpodautoscalers
     create | batch | cronjobs jobs
     create | discovery.k8s.io | endpointslices
