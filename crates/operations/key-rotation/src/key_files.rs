@@ -48,16 +48,19 @@ pub fn check_all(dir: &Path) -> Result<()> {
     check(&pki.join("encryption.yaml"), |text| Encryption::parse(text).is_ok())
 }
 
-/// Checks the generated encryption keys against the stored Secrets. A flipped bit leaves a valid file, with
+/// Checks the generated encryption keys against the stored Secrets and Runs. A flipped bit leaves a valid file, with
 /// which the server would encrypt new Secrets that no other server could read.
 ///
 /// # Errors
 /// If the keys decrypt none of them, or the store fails.
 pub async fn check_encryption(dir: &Path, encryption: &Encryption, kv: &dyn Kv) -> Result<()> {
     ensure!(
-        !encryption.decrypts_no_secret(kv).await.context("failed to read Secrets from the datastore")?,
+        !encryption
+            .decrypts_nothing(kv)
+            .await
+            .context("failed to read Secrets and Runs from the datastore")?,
         anyhow!(
-            "{} is corrupt: its keys do not decrypt the stored Secrets",
+            "{} is corrupt: its keys do not decrypt the stored Secrets and Runs",
             dir.join("pki/encryption.yaml").display()
         )
         .hint([

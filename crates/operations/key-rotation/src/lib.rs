@@ -2,7 +2,7 @@
 //!
 //! - [`ca_rotation`] replaces the CAs, and [`ca_renewal`] extends their certificates.
 //! - [`expired_certs`] renews the certificates of nodes that were offline for too long.
-//! - [`encryption`] rotates the key that encrypts Secrets.
+//! - [`encryption`] rotates the key that encrypts Secrets and Runs.
 //! - [`token_key`] retires the generated ServiceAccount signing key.
 //! - [`key_files`] checks the keys on disk before they are loaded or backed up.
 

@@ -3,6 +3,8 @@
 //!
 //! The store's key and the envelope's header are authenticated with every value, so that an attacker with
 //! write access to the store cannot substitute one object for another.
+//!
+//! Runs contain their input and output. Unless a configuration lists them, they use the keys of Secrets.
 
 mod key;
 pub(crate) mod kms;
@@ -128,6 +130,10 @@ struct Key {
 }
 
 impl Encryption {
+    /// The groups and resources that the keys of Secrets encrypt.
+    pub const CONFIDENTIAL: [(&'static str, &'static str); 2] =
+        [("", "secrets"), (coracle_apps_types::GROUP, "runs")];
+
     /// Reads a configuration from YAML or JSON.
     ///
     /// # Errors
@@ -138,7 +144,7 @@ impl Encryption {
         if !is_known || config.kind != "EncryptionConfiguration" {
             return Err(EncryptionError::Kind);
         }
-        let mut kinds = HashMap::new();
+        let mut kinds: HashMap<String, Arc<Keyring>> = HashMap::new();
         let mut services = Vec::new();
         for group in config.resources {
             let keyring = Arc::new(Keyring::new(group.providers)?);
@@ -149,6 +155,11 @@ impl Encryption {
                 }
                 // The first entry for a resource wins.
                 kinds.entry(kind).or_insert_with(|| keyring.clone());
+            }
+        }
+        if let Some(keyring) = kinds.get("secrets").cloned() {
+            for (group, plural) in Self::CONFIDENTIAL {
+                kinds.entry(resource_name(group, plural)).or_insert_with(|| keyring.clone());
             }
         }
         Ok(Self { kinds, services })
@@ -199,29 +210,39 @@ impl Encryption {
         futures::future::join_all(refreshes).await.contains(&true)
     }
 
-    /// Whether the store has encrypted Secrets and these keys decrypt none of a sample, as when the
+    /// Whether the store has encrypted [`Self::CONFIDENTIAL`] objects and these keys decrypt none of a sample, as when the
     /// configuration is corrupt or belongs to another cluster.
     ///
     /// # Errors
     /// If the store fails.
-    pub async fn decrypts_no_secret(&self, kv: &dyn Kv) -> Result<bool, coracle_store::Error> {
+    pub async fn decrypts_nothing(&self, kv: &dyn Kv) -> Result<bool, coracle_store::Error> {
         const SAMPLE_MAX: usize = 32;
-        let range = coracle_store::KeyRange::prefix(format!("{}core/secrets/", super::key::ROOT));
-        let request = coracle_store::RangeRequest::new(range);
-        let found = kv.range(coracle_store::RangeRequest { limit: SAMPLE_MAX, ..request }).await?;
-        let keys = self.keyring("", "secrets");
-        let mut encrypted =
-            found.kvs.iter().filter(|entry| super::Stored::key_id(&entry.value) != 0).peekable();
-        Ok(encrypted.peek().is_some()
-            && encrypted
-                .all(|entry| super::Stored::decode(&entry.value, keys.as_deref(), &entry.key).is_err()))
+        let mut has_encrypted = false;
+        for (group, plural) in Self::CONFIDENTIAL {
+            let range = coracle_store::KeyRange::prefix(super::key::prefix(group, plural));
+            let request = coracle_store::RangeRequest::new(range);
+            let found = kv.range(coracle_store::RangeRequest { limit: SAMPLE_MAX, ..request }).await?;
+
+            let keys = self.keyring(group, plural);
+            for entry in found.kvs.iter().filter(|entry| super::Stored::key_id(&entry.value) != 0) {
+                if super::Stored::decode(&entry.value, keys.as_deref(), &entry.key).is_ok() {
+                    return Ok(false);
+                }
+                has_encrypted = true;
+            }
+        }
+        Ok(has_encrypted)
     }
 
     /// The keys of a kind, if it is encrypted.
     pub(crate) fn keyring(&self, group: &str, plural: &str) -> Option<Arc<Keyring>> {
-        let name = if group.is_empty() { plural.to_owned() } else { format!("{plural}.{group}") };
-        self.kinds.get(&name).cloned()
+        self.kinds.get(&resource_name(group, plural)).cloned()
     }
+}
+
+/// The name of a resource in a configuration.
+fn resource_name(group: &str, plural: &str) -> String {
+    if group.is_empty() { plural.to_owned() } else { format!("{plural}.{group}") }
 }
 
 impl Keyring {

@@ -2,7 +2,7 @@
 //!
 //! A server that was paused or partitioned during a rotation may encrypt a Secret before it learns of the new
 //! key. If that write succeeded after re-encryption, no server could read the Secret once the old key is deleted.
-//! Every write of a Secret is therefore conditional on its key not being marked as retired.
+//! Every write of a Secret or a Run is therefore conditional on its key not being marked as retired.
 
 use std::sync::Arc;
 
@@ -22,21 +22,24 @@ pub(super) fn retired_key(id: u32) -> String {
 /// The store as the API server sees it.
 pub struct RetiredKeyGuard {
     kv: Arc<dyn Kv>,
-    secrets_prefix: String,
+    /// The key prefixes of the encrypted resources.
+    prefixes: Vec<String>,
 }
 
 impl RetiredKeyGuard {
     /// Guards the writes to `kv`.
     pub fn new(kv: Arc<dyn Kv>) -> Self {
-        Self { kv, secrets_prefix: coracle_apiserver::key_prefix("", "secrets") }
+        let prefixes =
+            Encryption::CONFIDENTIAL.map(|(group, plural)| coracle_apiserver::key_prefix(group, plural));
+        Self { kv, prefixes: prefixes.into() }
     }
 
-    /// One condition for each Secret that `request` writes.
+    /// One condition for each encrypted object that `request` writes.
     fn conditions(&self, request: &TxnRequest) -> Vec<Compare> {
         let mut conditions = Vec::new();
         for op in request.success.iter().chain(&request.failure) {
             match op {
-                Op::Put(put) if put.key.starts_with(self.secrets_prefix.as_bytes()) => {
+                Op::Put(put) if self.prefixes.iter().any(|prefix| put.key.starts_with(prefix.as_bytes())) => {
                     conditions.push(Compare {
                         range: KeyRange::Key(retired_key(Encryption::key_id_of(&put.value)).into()),
                         result: CompareResult::Equal,
@@ -121,7 +124,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn rejects_secrets_encrypted_with_a_retired_key() {
+    async fn rejects_secrets_and_runs_encrypted_with_a_retired_key() {
         let guard = RetiredKeyGuard::new(Embedded::open(EmbeddedConfig::default()).await.unwrap());
         let put = |key: String, key_id: u8| {
             let envelope = vec![1, 0, 0, 0, 0, 0, 0, 0, key_id, 0, 0, 0, 0];
@@ -130,10 +133,12 @@ mod tests {
                 ..TxnRequest::default()
             })
         };
-        let secret = || format!("{}default/s", guard.secrets_prefix);
+        let secret = || format!("{}default/s", coracle_apiserver::key_prefix("", "secrets"));
         assert!(put(secret(), 1).await.unwrap().succeeded);
         let retired_at = put(retired_key(1), 0).await.unwrap().revision;
         assert!(matches!(put(secret(), 1).await, Err(Error::Unavailable(_))));
+        let run = format!("{}default/r", coracle_apiserver::key_prefix("apps.coracle.dev", "runs"));
+        assert!(matches!(put(run, 1).await, Err(Error::Unavailable(_))));
         assert_eq!(put(secret(), 2).await.unwrap().revision, retired_at + 1);
     }
 }

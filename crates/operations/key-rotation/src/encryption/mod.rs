@@ -1,4 +1,4 @@
-//! Online rotation of the key that encrypts Secrets.
+//! Online rotation of the key that encrypts Secrets and Runs.
 //!
 //! From the first rotation on, the store holds the cluster's keys in a sealed `record`. Every server follows that
 //! record, copies it to `pki/encryption.yaml`, and reports which generation it has loaded. A server loads the
@@ -145,8 +145,13 @@ impl KeyManager {
             }
         }
         let id = self.store.member_id();
-        let generation = record.map_or(0, |record| record.generation);
+        let generation = record.as_ref().map_or(0, |record| record.generation);
         if loaded_generation(&*self.store, id).await? != Some(generation) {
+            // The server that retires the old key waits for this report. During an upgrade, it may not know every
+            // resource that this one encrypts.
+            if record.is_some_and(|record| record.phase == Phase::Reencrypt) {
+                rotation::reencrypt(api).await?;
+            }
             let put = Op::Put(PutRequest::new(status_key(id), generation.to_string()));
             self.store.txn(TxnRequest { success: vec![put], ..TxnRequest::default() }).await?;
         }

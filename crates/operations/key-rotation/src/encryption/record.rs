@@ -27,7 +27,7 @@ pub enum Phase {
     Distribute,
     /// The new key encrypts.
     Switch,
-    /// Writes with the old keys are rejected, and stored Secrets are being re-encrypted.
+    /// Writes with the old keys are rejected, and stored Secrets and Runs are being re-encrypted.
     Reencrypt,
     /// The old keys are deleted, and the rotation is complete.
     Retire,

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use anyhow::{Context as _, Result, bail};
+use anyhow::{Context as _, Result, bail, ensure};
 use coracle_api::status::Status;
 use coracle_apiserver::Handle;
 use coracle_apiserver::config::Encryption;
@@ -52,7 +52,12 @@ impl KeyManager {
         }
         // At the start, this proves that no Secret needs a key that only another server's file has.
         if matches!(record.phase, Phase::Retire | Phase::Reencrypt) {
-            reencrypt(api).await?;
+            let unreadable = reencrypt(api).await?;
+            ensure!(
+                unreadable == 0,
+                "{unreadable} stored Secrets or Runs cannot be decrypted, and the server's log names them; restore \
+                 their key or delete them"
+            );
         }
         let next = record.next(rand::random())?;
         self.publish(&next, revision).await?;
@@ -115,13 +120,10 @@ impl KeyManager {
     }
 }
 
-async fn reencrypt(api: &Handle) -> Result<()> {
+/// Moves the stored objects to the current key, and returns how many cannot be decrypted.
+pub(super) async fn reencrypt(api: &Handle) -> Result<usize> {
     match api.reencrypt().await {
-        Ok(0) => Ok(()),
-        Ok(unreadable) => bail!(
-            "{unreadable} stored Secrets cannot be decrypted, and the server's log names them; restore their key \
-             or delete them"
-        ),
-        Err(status) => bail!(Transient(format!("failed to re-encrypt Secrets: {}", status.message))),
+        Ok(unreadable) => Ok(unreadable),
+        Err(status) => bail!(Transient(format!("failed to re-encrypt Secrets and Runs: {}", status.message))),
     }
 }

@@ -71,6 +71,27 @@ async fn encrypts_secrets_at_rest_and_rotates_keys() {
     );
 }
 
+// Threat model: Runs
+#[tokio::test]
+async fn runs_are_encrypted_and_rotated_with_the_keys_of_secrets() {
+    let kv = Embedded::open(EmbeddedConfig::default()).await.unwrap();
+    let registry =
+        Registry::new(kv.clone(), Config { encryption: keys(&[1]), has_apps: true, ..Config::default() });
+    registry.start(CancellationToken::new()).await.unwrap();
+    send(&registry, Method::POST, "/api/v1/namespaces", json!({"metadata": {"name": "ns"}})).await.unwrap();
+    let run = json!({"apiVersion": "apps.coracle.dev/v1alpha1", "kind": "Run", "metadata": {"name": "r"}});
+    let mut create = call(Method::POST, "/apis/apps.coracle.dev/v1alpha1/namespaces/ns/runs", &run);
+    create.user.name = crate::admission::RUN_CONTROLLER.to_owned();
+    assert_eq!(registry.handle(&create).await.err(), None);
+    assert!(!keys(&[1]).decrypts_nothing(&*kv).await.unwrap());
+    assert!(keys(&[2]).decrypts_nothing(&*kv).await.unwrap());
+
+    registry.replace_encryption_keys(&keys(&[2, 1]));
+    assert_eq!(registry.reencrypt().await.unwrap(), 0);
+    assert!(keys(&[1]).decrypts_nothing(&*kv).await.unwrap());
+    assert!(!keys(&[2]).decrypts_nothing(&*kv).await.unwrap());
+}
+
 #[tokio::test]
 async fn secret_with_a_missing_key_fails_until_the_key_returns() {
     let kv = Embedded::open(EmbeddedConfig::default()).await.unwrap();
