@@ -16,8 +16,9 @@ use crate::membership::{
 };
 use crate::progress::Progress;
 
-/// Page cache size for an in-memory store, where each cached page is a duplicate.
-const MEMORY_CACHE_BYTES: usize = 4 << 20;
+/// The size of the store's page cache, in bytes. The watch cache serves most reads, and the kernel caches the file.
+/// Written pages are cached too, so a larger cache would mostly fill with history that is never read.
+const PAGE_CACHE_BYTES: usize = 4 << 20;
 
 /// An open store.
 #[derive(Clone)]
@@ -54,9 +55,7 @@ impl Store {
         config.quota_bytes = server.quota_bytes;
         let history = server.test_controls.as_ref().map_or(COMPACT_EVERY, |controls| controls.history);
         config.auto_compaction = Some(AutoCompaction::Period(history));
-        if dir.is_none() {
-            config.cache_bytes = MEMORY_CACHE_BYTES;
-        }
+        config.cache_bytes = PAGE_CACHE_BYTES;
         config.client_urls = server.etcd_listen.and_then(|listen| listen.url()).into_iter().collect();
         config.cluster_reset = server.recovery == Recovery::ClusterReset;
         let is_catching_up = membership.record.as_ref().is_some_and(|record| record.catching_up);

@@ -11,7 +11,7 @@
 //!        │ Command                                               ▲
 //!        ▼                                                       │ as applied
 //!   openraft ──── entries ───> log.wal         apply ──> memtable ┴─> replies
-//!        └──────── committed ────────────────────▲          │ 8 Ki changes, 8 MiB or 5 s (10 min if idle)
+//!        └──────── committed ────────────────────▲          │ 2 Ki changes, 8 MiB or 5 s (10 min if idle)
 //!                                                           ▼
 //!   range, history  <──── memtables over a view of ──── state.redb
 //! ```

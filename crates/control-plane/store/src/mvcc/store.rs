@@ -36,8 +36,9 @@ use crate::{
 };
 
 /// The number of changes that triggers a flush. A higher value makes flushes cheaper per change, but crash
-/// recovery slower.
-const FLUSH_RECORDS: usize = 8_192;
+/// recovery slower, and a stream of small writes then holds more memory. Changes of 4 KiB, the size of a pod, reach
+/// this and [`FLUSH_BYTES`] together.
+const FLUSH_RECORDS: usize = 2_048;
 /// The memtable size that triggers a flush.
 const FLUSH_BYTES: usize = 8 * 1024 * 1024;
 /// The same for an in-memory store, where the log's ring grows to several memtables and never shrinks, and

@@ -114,7 +114,9 @@ impl Event {
         self.deleted.get_or_init(|| {
             let body = self.old.as_ref().map(|old| old.body_with_revision(self.revision)).unwrap_or_default();
             let frame = frame_of(EventType::Deleted, &body);
-            (body, frame)
+            // The history retains both, so they share one allocation.
+            let start = EventType::Deleted.frame_prefix().len();
+            (frame.slice(start..start + body.len()), frame)
         })
     }
 }
