@@ -17,6 +17,8 @@ use tokio_util::sync::CancellationToken;
 pub const CONTROLLER_MANAGER_LEASE: &str = "kube-controller-manager";
 /// The name of the scheduler's leader Lease in `kube-system`.
 pub const SCHEDULER_LEASE: &str = "kube-scheduler";
+/// The user of the controller manager.
+pub(crate) const CONTROLLER_MANAGER_USER: &str = "system:kube-controller-manager";
 
 /// Runs `component` while `elector` holds the leadership.
 ///

@@ -10,6 +10,7 @@ use axum::response::IntoResponse as _;
 use coracle_api::user::UserInfo;
 use coracle_apiserver::config::{Access, Mount};
 use coracle_apiserver::request::Verb;
+use coracle_apps_types::runner::DATA_REPOSITORY;
 use coracle_cluster_migration::Migration;
 use coracle_images::{CLUSTER_REGISTRY, ClusterRegistry, Reference};
 use coracle_registry::{AccessDenied, Config, Peers, RetainedImages, Service};
@@ -18,6 +19,7 @@ use futures::future::BoxFuture;
 use http::{Method, Request, Response, StatusCode};
 
 use crate::config::ServerConfig;
+use crate::controllers::CONTROLLER_MANAGER_USER;
 use crate::store::Store;
 
 /// The API group and resource that represent a repository in RBAC rules.
@@ -129,6 +131,11 @@ impl coracle_registry::Access for Authorizer<'_> {
         name: Option<&'a str>,
     ) -> BoxFuture<'a, Result<(), AccessDenied>> {
         async move {
+            if namespace.is_some() && name == Some(DATA_REPOSITORY) && !may_use_run_data(self.0.user()) {
+                let reason =
+                    format!("repository {DATA_REPOSITORY} is reserved for the input and output of runs");
+                return Err(AccessDenied { reason });
+            }
             if verb == "get" && name.is_some_and(|name| self.is_for_node(namespace, name)) {
                 return Ok(());
             }
@@ -149,6 +156,12 @@ impl coracle_registry::Access for Authorizer<'_> {
     fn is_anonymous(&self) -> bool {
         self.0.user().in_group(UserInfo::UNAUTHENTICATED)
     }
+}
+
+/// Runs can be private, so no role grants access to their data. The Run controller, the REST API and the replication
+/// between servers are members of `system:masters`.
+fn may_use_run_data(user: &UserInfo) -> bool {
+    user.in_group(UserInfo::MASTERS) || user.name == CONTROLLER_MANAGER_USER
 }
 
 /// Lists the running servers as registry peers. That includes this one, which just reports a miss.
@@ -173,5 +186,73 @@ impl Peers for Servers {
 
     fn voters(&self) -> Option<usize> {
         Some(self.store.embedded()?.members().iter().filter(|member| member.is_voter).count())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use coracle_api::status::Status;
+    use coracle_apps_api::Handler;
+    use coracle_registry::Access as _;
+    use tokio_util::sync::CancellationToken;
+
+    use super::*;
+
+    /// A user whose roles allow everything, and who runs every image if it is a node.
+    struct Unrestricted(UserInfo);
+
+    impl Access for Unrestricted {
+        fn user(&self) -> &UserInfo {
+            &self.0
+        }
+
+        fn runs_image(&self, _: Option<&str>, _: &dyn Fn(&str) -> bool) -> bool {
+            true
+        }
+
+        fn authorize<'a>(
+            &'a self,
+            _: Verb,
+            _: (&'a str, &'a str),
+            _: Option<&'a str>,
+            _: Option<&'a str>,
+        ) -> BoxFuture<'a, Result<(), Status>> {
+            Box::pin(async { Ok(()) })
+        }
+
+        fn handler(&self) -> Handler {
+            unreachable!()
+        }
+
+        fn authorized_handler(&self) -> Handler {
+            unreachable!()
+        }
+
+        fn share(&self) -> Arc<dyn Access> {
+            unreachable!()
+        }
+
+        fn shutdown_token(&self) -> CancellationToken {
+            unreachable!()
+        }
+    }
+
+    // Threat model: Runs
+    #[tokio::test]
+    async fn only_the_control_plane_uses_the_data_of_runs() {
+        for (name, group, expected) in [
+            ("ann", "admins", false),
+            ("system:node:a", "system:nodes", false),
+            ("system:apiserver-kubelet-client", UserInfo::MASTERS, true),
+            (CONTROLLER_MANAGER_USER, UserInfo::AUTHENTICATED, true),
+        ] {
+            let access = Unrestricted(UserInfo::new(name, [group]));
+            let authorizer = Authorizer(&access);
+            for verb in ["get", "update", "delete"] {
+                let outcome = authorizer.authorize(verb, Some("team"), Some(DATA_REPOSITORY)).await;
+                assert_eq!(outcome.is_ok(), expected, "{name} {verb}");
+                authorizer.authorize(verb, Some("team"), Some("web")).await.unwrap();
+            }
+        }
     }
 }
