@@ -256,11 +256,13 @@ impl Cluster {
     }
 
     /// Stops guests and nodes, then the servers one by one.
-    pub async fn stop(self) {
+    pub async fn stop(mut self) {
         let deadline = stop_deadline() + self.settings.shutdown_grace;
         self.nodes_stop.cancel();
         self.nodes.join_or_abort(deadline).await;
         self.renewals_stop.cancel();
+        let finishing: Vec<_> = self.servers.iter_mut().map(|server| server.finish_runs(deadline)).collect();
+        join_all(finishing).await;
         for server in self.servers.into_iter().rev() {
             server.stop(deadline).await;
         }
@@ -564,6 +566,7 @@ async fn start_servers(
         listen: SocketAddr::new(config.bind, if index == 0 { config.port } else { 0 }),
         advertise: config.advertise,
         controllers: !config.safe_mode,
+        safe_mode: config.safe_mode,
         datastore: config.datastore.clone(),
         name: if index == 0 { config.name.clone() } else { format!("{}-{}", config.name, index + 1) },
         peering,

@@ -1,7 +1,7 @@
 //! Builds the API server with its certificates and extensions.
 
 use std::net::{Ipv4Addr, SocketAddr};
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use anyhow::Result;
 use coracle_apiserver::Extension;
@@ -20,6 +20,7 @@ use coracle_key_rotation::restores::Restores;
 use coracle_keyvalue_server::KeyValueApi;
 use coracle_objects::address_ranges::AddressRanges;
 use coracle_pki::{CertRequest, Rotation, Usage, tls};
+use coracle_runs::Runs;
 use coracle_uplink::Hub;
 use coracle_util::disk_reserve::Unreserved;
 
@@ -50,7 +51,10 @@ pub(crate) struct ApiServerParts {
     pub(crate) migration: Arc<Migration>,
     pub(crate) status: Arc<ServerStatus>,
     pub(crate) volume_backups: Arc<VolumeBackupService>,
-    /// `None` unless Secrets are encrypted with the keys that Coracle generated.
+    pub(crate) kubelets: Kubelets,
+    /// Must be set before the API server runs.
+    pub(crate) runs: Arc<OnceLock<Runs>>,
+    /// `None` unless Secrets and Runs are encrypted with the keys that Coracle generated.
     pub(crate) encryption: Option<KeyManager>,
 }
 
@@ -120,10 +124,12 @@ pub(crate) async fn build_api_server(
     let volume_backups = Arc::new(VolumeBackupService::new(&backup::config(config), &api.kubelets)?);
     let volume_backup_api = Arc::new(VolumeBackupApi::new(volume_backups.clone()));
     api.mounts.push(volume_backup_api.clone());
+    let runs = Arc::new(OnceLock::new());
     let apps = Arc::new(AppsMount(coracle_apps_api::Service::new(coracle_apps_api::Config {
         has_apps: config.overrides.has_apps,
         key_values: key_values.clone(),
         backups: Arc::new(AppsBackups(volume_backup_api)),
+        runs: Arc::clone(&runs),
     })));
     api.mounts.push(apps);
     let status = ServerStatus::install(config, store, membership, &mut api);
@@ -142,6 +148,7 @@ pub(crate) async fn build_api_server(
         coracle_key_rotation::key_files::check_encryption(&config.dir, &api.encryption, &*kv).await?;
         kv = Arc::new(RetiredKeyGuard::new(kv));
     }
+    let kubelets = api.kubelets.clone();
     let service = coracle_apiserver::Service::new(api, kv)?;
     Ok(ApiServerParts {
         service,
@@ -156,6 +163,8 @@ pub(crate) async fn build_api_server(
         migration,
         status,
         volume_backups,
+        kubelets,
+        runs,
         encryption,
     })
 }

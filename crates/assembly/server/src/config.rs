@@ -28,6 +28,8 @@ pub struct ServerConfig {
     pub advertise: Option<IpAddr>,
     /// Whether controllers and scheduler run too.
     pub controllers: bool,
+    /// Whether no workloads may start. Otherwise the Run controller runs, even without the other controllers.
+    pub safe_mode: bool,
     /// The external etcd to use in place of the embedded store.
     pub datastore: Option<Datastore>,
     /// This server's human-readable name.

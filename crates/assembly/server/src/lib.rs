@@ -27,6 +27,7 @@ mod overrides;
 mod progress;
 mod registry;
 mod remote_compile;
+mod runs;
 mod security;
 mod server;
 mod server_discovery;

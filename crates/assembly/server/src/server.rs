@@ -20,6 +20,7 @@ use coracle_key_rotation::ca_rotation::CaState;
 use coracle_metrics::{Component, Registration};
 use coracle_objects::address_ranges::AddressRanges;
 use coracle_pki::{CertRequest, Credential, Pki};
+use coracle_runs::{Handler, Runs};
 use coracle_util::durable;
 use coracle_util::supervised::Supervised;
 use coracle_util::tasks::Tasks;
@@ -34,7 +35,8 @@ use crate::client_metrics::ServerClientMetrics;
 use crate::config::{ServerConfig, reachable};
 use crate::console::Console;
 use crate::controllers::{
-    CONTROLLER_MANAGER_LEASE, SCHEDULER_LEASE, controllers_config, election_identity, sign_csr,
+    CONTROLLER_MANAGER_LEASE, CONTROLLER_MANAGER_USER, SCHEDULER_LEASE, controllers_config,
+    election_identity, sign_csr,
 };
 use crate::crash_loop::StartRecord;
 use crate::etcd::EtcdListen;
@@ -62,6 +64,10 @@ pub struct Server {
     dir: PathBuf,
     kubeconfig: PathBuf,
     informers: Informers,
+    /// `None` once they are finished.
+    runs: Option<Runs>,
+    /// The informers and the runs have only a weak reference.
+    _handler: Handler,
     /// Cleared by a clean stop. `None` if no workloads run, or after a failure.
     start_record: Option<StartRecord>,
     /// Keeps alive the client that `ExpiredCertApi` holds weakly.
@@ -115,6 +121,8 @@ impl Server {
             migration,
             status,
             volume_backups,
+            kubelets,
+            runs: mounted_runs,
             encryption,
         } = match build_api_server(&config, &store, &mut membership, has_peers).await {
             Ok(parts) => parts,
@@ -132,6 +140,20 @@ impl Server {
         let server_url = url.clone();
         let path = kubeconfig.clone();
         renewals.issue_with("admin", &pki, move |pki| write_kubeconfig(pki, &server_url, &path))?;
+
+        let stop = CancellationToken::new();
+        let handler: Handler = api.router().into_fn();
+        let weak_handler = crate::runs::weak_handler(&handler);
+        let client_metrics = ServerClientMetrics::register(&config.metrics);
+        let options = ClientOptions::instrumented("informers", &client_metrics.controller_manager);
+        let watcher =
+            Arc::new(coracle_client::in_process(weak_handler.clone(), controller_manager_user(), options));
+        let informers = Informers::new((*watcher).clone(), stop.clone());
+        let runs = mounted_runs
+            .get_or_init(|| {
+                crate::runs::new(weak_handler, informers.clone(), kubelets, &config.dir, stop.clone())
+            })
+            .clone();
 
         let api_stop = CancellationToken::new();
         let mut api_tasks = Tasks::default();
@@ -163,13 +185,13 @@ impl Server {
         let migrator =
             Arc::new(coracle_client::in_process(api.router().into_fn(), user, "coracle-migration"));
         if let Err(error) = migration.start(&migrator).await {
+            stop.cancel();
             api_stop.cancel();
             api_tasks.join_or_abort(coracle_util::tasks::stop_deadline()).await;
             store.shutdown().await;
             return Err(error);
         }
 
-        let stop = CancellationToken::new();
         let mut tasks = Tasks::default();
         tasks.spawn("migration", migration.run(migrator, stop.clone()));
         let start_record = (config.controllers && !config.ephemeral).then(|| StartRecord::begin(&config.dir));
@@ -180,12 +202,7 @@ impl Server {
         tasks.spawn("image replication", registry.clone().run(stop.clone()));
         let namespaces = coracle_apiserver::namespace_key_prefix();
         tasks.spawn("image cleanup", registry.clone().follow_namespaces(namespaces, stop.clone()));
-        let client_metrics = ServerClientMetrics::register(&config.metrics);
-        let options = ClientOptions::instrumented("informers", &client_metrics.controller_manager);
-        let watcher =
-            Arc::new(coracle_client::in_process(api.router().into_fn(), controller_manager_user(), options));
         expired_certs.set_client(&watcher);
-        let informers = Informers::new((*watcher).clone(), stop.clone());
         tasks.spawn("key-value stores", key_values.run((*watcher).clone(), informers.clone(), stop.clone()));
         if let Some(host) = api_host.clone() {
             tasks.spawn("API host certificate", host.run(informers.clone(), stop.clone()));
@@ -205,6 +222,8 @@ impl Server {
             dir: config.dir.clone(),
             kubeconfig,
             informers,
+            runs: Some(runs.clone()),
+            _handler: handler,
             start_record,
             _node_reader: watcher,
             _used_images: used_images,
@@ -237,6 +256,9 @@ impl Server {
         if config.controllers && !config.overrides.controllers.is_empty() {
             let identity = election_identity((!config.ephemeral).then_some(config.dir.as_path()))?;
             server.start_controllers(&identity, token_signer, &config);
+        }
+        if config.overrides.has_apps && !config.safe_mode {
+            server.start_run_controller(runs, &config)?;
         }
         if !config.controllers || !config.overrides.controllers.has(coracle_controllers::FLOW_SCHEMA) {
             server.start_flow_schema_controller()?;
@@ -435,8 +457,22 @@ impl Server {
         Box::pin(self.stop_inner(deadline))
     }
 
-    async fn stop_inner(self, deadline: Instant) {
+    /// Stores the records of answered runs and deletes idle runner pods, in at most half of the time until `deadline`.
+    /// [`Server::stop`] does this too, but servers that stop together must do it while they have a quorum.
+    pub fn finish_runs(&mut self, deadline: Instant) -> BoxFuture<'static, ()> {
+        let runs = self.runs.take();
+        Box::pin(async move {
+            let Some(runs) = runs else { return };
+            let timeout = deadline.saturating_duration_since(Instant::now()) / 2;
+            if tokio::time::timeout(timeout, runs.finish()).await.is_err() {
+                tracing::warn!("timed out storing the records of runs");
+            }
+        })
+    }
+
+    async fn stop_inner(mut self, deadline: Instant) {
         self.start_record.iter().for_each(StartRecord::clear);
+        self.finish_runs(deadline).await;
         self.stop.cancel();
         self.tasks.join_or_abort(deadline).await;
         self.api_stop.cancel();
@@ -448,17 +484,12 @@ impl Server {
         let informers = self.informers.clone();
         let overrides = &config.overrides;
         let metrics = &config.metrics;
-        let store = self.store.embedded().map(Arc::downgrade).unwrap_or_default();
-        let is_sole_server = move || store.upgrade().is_some_and(|store| store.members().len() == 1);
-        let elector = |client: &kube::Client, lease, component| {
-            Elector::new(client.clone(), "kube-system", lease, identity, Durations::default())
-                .with_sole_server_check(is_sole_server.clone())
-                .with_metrics(metrics, component)
-        };
         let options =
             ClientOptions::instrumented("controller-manager", &self.client_metrics.controller_manager);
         let client = self.client(controller_manager_user(), options);
-        let election = elector(&client, CONTROLLER_MANAGER_LEASE, Component::ControllerManager);
+        let election = self
+            .elector(&client, CONTROLLER_MANAGER_LEASE, identity)
+            .with_metrics(metrics, Component::ControllerManager);
         let pki = self.pki.clone();
         let controls = config.test_controls.as_ref();
         let clock = controls.map(|controls| controls.clock.clone()).unwrap_or_default();
@@ -481,12 +512,30 @@ impl Server {
         }
         let options = ClientOptions::instrumented("scheduler", &self.client_metrics.scheduler);
         let client = self.client(UserInfo::new("system:kube-scheduler", NO_GROUPS), options);
-        let election = elector(&client, SCHEDULER_LEASE, Component::Scheduler);
+        let election =
+            self.elector(&client, SCHEDULER_LEASE, identity).with_metrics(metrics, Component::Scheduler);
         let version = overrides.served_apis.version();
         let config =
             coracle_scheduler::Config { version, clock, metrics: metrics.clone(), ..Default::default() };
         let service = coracle_scheduler::Service::new(config, client, informers);
         self.spawn_leader_elected(SCHEDULER_LEASE, election, move |stop| service.clone().run(stop));
+    }
+
+    fn start_run_controller(&mut self, runs: Runs, config: &ServerConfig) -> Result<()> {
+        let identity = election_identity((!config.ephemeral).then_some(config.dir.as_path()))?;
+        let user = UserInfo::new(coracle_runs::USER, [UserInfo::MASTERS]);
+        let client = self.client(user, self.client_options("run-controller"));
+        let elector = self.elector(&client, crate::runs::LEASE, &identity);
+        self.tasks.spawn("Run controller", crate::runs::control(runs, elector, self.stop.clone()));
+        Ok(())
+    }
+
+    /// A candidate for the Lease `name` in `kube-system`.
+    fn elector(&self, client: &kube::Client, name: &str, identity: &str) -> Elector {
+        let store = self.store.embedded().map(Arc::downgrade).unwrap_or_default();
+        let is_sole_server = move || store.upgrade().is_some_and(|store| store.members().len() == 1);
+        Elector::new(client.clone(), "kube-system", name, identity, Durations::default())
+            .with_sole_server_check(is_sole_server)
     }
 
     /// Reports the status of FlowSchemas without the other controllers, as kube-apiserver does.
@@ -632,7 +681,7 @@ fn admin() -> UserInfo {
 }
 
 fn controller_manager_user() -> UserInfo {
-    UserInfo::new("system:kube-controller-manager", NO_GROUPS)
+    UserInfo::new(CONTROLLER_MANAGER_USER, NO_GROUPS)
 }
 
 /// Writes the administrator's kubeconfig with a new certificate, and returns that.

@@ -14,6 +14,7 @@
 //! | `image-pulls.json` | kubelets: the secrets that each image was pulled with |
 //! | `simulated-containers` | kubelets: the containers that image rules simulated |
 //! | `registry/` | `coracle-registry`; created when the first image is pushed |
+//! | `spool/` | `coracle-runs`: the input and output of runs in progress, only in files without a name |
 //! | `backups/` | `coracle-backup`: the default destination of backups |
 //! | `external-keys/` | `coracle-backup`: links to the key files that flags refer to, or restored copies |
 //! | `RESTORING`, `RESTORED`, `restore.tmp/`, `before-restore/` | `coracle-backup`: a restore in progress, and the files it replaced |

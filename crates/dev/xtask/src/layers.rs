@@ -74,6 +74,7 @@ const FULL_BUILD_ONLY: &[&str] = &[
     "coracle-apps-types",
     "coracle-cluster-migration",
     "coracle-controllers",
+    "coracle-runs",
     "coracle-upgrade-controller",
     "aide",
     "openraft",

@@ -17,6 +17,7 @@ use coracle_objects::device;
 use coracle_objects::well_known::UPLINK;
 use coracle_uplink::{Hub, Port};
 use coracle_util::io::BoxIo;
+use futures::future::BoxFuture;
 use http::header::{CONNECTION, HOST, UPGRADE};
 use http::{Request, Response, StatusCode};
 use http_body_util::{BodyExt, Limited};
@@ -90,6 +91,21 @@ pub struct Kubelets {
     pub hub: Hub,
 }
 
+impl Kubelets {
+    /// Opens a verified TLS connection to the kubelet of a Node, without negotiating a protocol.
+    ///
+    /// # Errors
+    /// If the Node reports no address, or its kubelet is unreachable or fails TLS verification.
+    pub fn connect<'a>(&'a self, node: &'a Value) -> BoxFuture<'a, io::Result<BoxIo>> {
+        Box::pin(async move {
+            let endpoint = Endpoint::from_node(node).map_err(|status| io::Error::other(status.message))?;
+            let timeout = endpoint.timeout();
+            let opened = tokio::time::timeout(timeout, open(self, &endpoint)).await;
+            opened.unwrap_or(Err(Error::Timeout(timeout))).map_err(io::Error::other)
+        })
+    }
+}
+
 /// Where a kubelet listens.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Endpoint {
@@ -132,6 +148,10 @@ impl Endpoint {
                 meta::name(node)
             ))),
         }
+    }
+
+    fn timeout(&self) -> Duration {
+        if self.has_uplink { UPLINK_RESPONSE_TIMEOUT } else { RESPONSE_TIMEOUT }
     }
 
     fn authority(&self) -> String {
@@ -243,7 +263,7 @@ async fn round_trip(
         let request = request.header(HOST, endpoint.authority()).body(Body::empty())?;
         Ok::<_, Error>(sender.send_request(request).await?)
     };
-    let timeout = if endpoint.has_uplink { UPLINK_RESPONSE_TIMEOUT } else { RESPONSE_TIMEOUT };
+    let timeout = endpoint.timeout();
     tokio::time::timeout(timeout, exchange).await.unwrap_or(Err(Error::Timeout(timeout)))
 }
 
