@@ -40,7 +40,8 @@ pub const VERSION: &str = "v1.37.0+coracle";
 pub const RESET_PATH: &str = "/coracle/v1/reset";
 
 /// A request extension with which a dry-run create is checked against ResourceQuotas as if nothing were used, so that
-/// they reject only an object that can never fit. It has no effect on other requests. Only in-process callers can set it.
+/// they reject only an object that can never fit. It has no effect on other requests. Only in-process callers
+/// can set it.
 #[derive(Debug, Clone, Copy)]
 pub struct IgnoreQuotaUsage;
 

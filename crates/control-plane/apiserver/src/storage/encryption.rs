@@ -210,8 +210,8 @@ impl Encryption {
         futures::future::join_all(refreshes).await.contains(&true)
     }
 
-    /// Whether the store has encrypted [`Self::CONFIDENTIAL`] objects and these keys decrypt none of a sample, as when the
-    /// configuration is corrupt or belongs to another cluster.
+    /// Whether the store has encrypted [`Self::CONFIDENTIAL`] objects and these keys decrypt none of a sample, as when
+    /// the configuration is corrupt or belongs to another cluster.
     ///
     /// # Errors
     /// If the store fails.
