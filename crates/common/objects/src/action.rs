@@ -79,6 +79,15 @@ impl Plan {
             Action::Event { .. } => &[],
         })
     }
+
+    /// Like [`Self::writes`], to change them.
+    pub fn writes_mut(&mut self) -> impl Iterator<Item = &mut Write> {
+        self.actions.iter_mut().flat_map(|action| match action {
+            Action::Write(write) => std::slice::from_mut(write),
+            Action::Batch(writes) => writes.as_mut_slice(),
+            Action::Event { .. } => &mut [],
+        })
+    }
 }
 
 /// One step of a plan.
@@ -114,7 +123,7 @@ pub enum Severity {
 /// An API request that changes one object.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Write {
-    /// Create `object`, which has a name or a generateName.
+    /// Create `object`, which has a name or a generateName. The driver derives a name from the latter.
     Create {
         /// Its resource type.
         resource: ResourceType,

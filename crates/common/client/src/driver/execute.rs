@@ -89,6 +89,8 @@ pub struct PlanOutcome {
     pub duration: Duration,
     /// Whether a failure ended execution early.
     is_aborted: bool,
+    /// Whether each write that was attempted has succeeded, in the plan's order.
+    pub(super) results: Vec<bool>,
     expectations: Vec<Expectation>,
 }
 
@@ -120,6 +122,8 @@ struct ResponseMeta {
 /// A type-erased informer, for checking expectations.
 trait Observer: Send + Sync {
     fn revision(&self) -> tokio::sync::watch::Receiver<u64>;
+    /// Whether an object with this name is stored.
+    fn contains(&self, namespace: Option<&str>, name: &str) -> bool;
     /// Whether the object with this uid is stored and not being deleted.
     fn contains_live(&self, namespace: &str, name: &str, uid: &str) -> bool;
 }
@@ -127,6 +131,10 @@ trait Observer: Send + Sync {
 impl<K: Object> Observer for Informer<K> {
     fn revision(&self) -> tokio::sync::watch::Receiver<u64> {
         Informer::revision(self)
+    }
+
+    fn contains(&self, namespace: Option<&str>, name: &str) -> bool {
+        self.get(namespace, name).is_some()
     }
 
     fn contains_live(&self, namespace: &str, name: &str, uid: &str) -> bool {
@@ -163,6 +171,15 @@ impl Executor {
         let resource = informer.resource();
         let kind = (resource.group.clone(), resource.kind.clone());
         self.observers.insert(kind, Arc::new(informer.clone()));
+    }
+
+    /// Whether the informer of its kind has an object; `None` if there is no such informer.
+    pub(super) fn is_cached(&self, target: &TargetObject) -> Option<bool> {
+        Some(self.observer(&target.resource)?.contains(target.namespace.as_deref(), &target.name))
+    }
+
+    fn observer(&self, resource: &ResourceType) -> Option<&Arc<dyn Observer>> {
+        self.observers.get(&(resource.group.to_string(), resource.kind.to_string()))
     }
 
     /// Carries out `actions` in order, up to the first failure.
@@ -259,20 +276,20 @@ impl Executor {
         self.recorder.event(&events.regarding, kind, reason, &format!("{text}{rest}"));
     }
 
-    /// Waits until the tracked informers have observed every write of `outcome`, or until a timeout.
-    pub async fn wait_until_observed(&self, outcome: &PlanOutcome) {
+    /// Waits until the tracked informers have observed every write of `outcome`. Returns `false` after a timeout.
+    pub async fn wait_until_observed(&self, outcome: &PlanOutcome) -> bool {
         let deadline = Instant::now() + EXPECTATIONS_TIMEOUT;
         for expectation in &outcome.expectations {
             let resource = match expectation {
                 Expectation::Revision { resource, .. } | Expectation::Deleted { resource, .. } => resource,
             };
-            let key = (resource.group.to_string(), resource.kind.to_string());
-            let Some(observer) = self.observers.get(&key) else { continue };
+            let Some(observer) = self.observer(resource) else { continue };
             if tokio::time::timeout_at(deadline, wait_satisfied(&**observer, expectation)).await.is_err() {
                 tracing::warn!(kind = %resource.kind, "timed out waiting for the informer cache to observe a write");
-                return;
+                return false;
             }
         }
+        true
     }
 }
 
@@ -283,6 +300,7 @@ impl PlanOutcome {
     }
 
     fn record(&mut self, result: Result<Option<Expectation>, Failure>) {
+        self.results.push(result.is_ok());
         match result {
             Ok(expectation) => {
                 self.written += 1;

@@ -3,10 +3,11 @@
 //! Event handlers map informer changes to keys, and a de-duplicating [`Queue`] hands the keys to a few
 //! workers. A worker takes a snapshot, calls the controller's pure `plan`, executes it, and waits until the
 //! informers have observed the writes before it marks the key done. Failures are retried with exponential
-//! back-off. Nothing polls: an idle controller costs nothing.
+//! back-off, and a retried create keeps its generated name. Nothing polls: an idle controller costs nothing.
 
 mod execute;
 pub(crate) mod metrics;
+mod names;
 mod queue;
 #[cfg(test)]
 mod tests;
@@ -32,6 +33,7 @@ use tokio_util::sync::CancellationToken;
 
 pub use self::execute::{Executor, Failure, PlanOutcome, path};
 use self::metrics::ControllerMetrics;
+use self::names::Names;
 pub use self::queue::{BACKOFF_MAX, BACKOFF_MIN, Queue};
 use self::waits::Waits;
 use crate::events::Recorder;
@@ -169,6 +171,13 @@ impl<C: Controller> Driver<C> {
         self
     }
 
+    /// Waits for `ready` before the first reconcile.
+    #[must_use]
+    pub fn after(mut self, ready: BoxFuture<'static, ()>) -> Self {
+        self.synced.push(ready);
+        self
+    }
+
     /// Reports the metrics of the controller and its queue in `registry` until the controller stops.
     #[must_use]
     pub fn metrics(mut self, registry: &Registry) -> Self {
@@ -210,7 +219,8 @@ impl<C: Controller> Driver<C> {
         let name = controller.name();
         let backoff_max = controller.backoff_max();
         let waits = Arc::default();
-        let worker = Worker { name, backoff_max, controller, executor, queue, waits, clock, shutdown };
+        let names = Arc::default();
+        let worker = Worker { name, backoff_max, controller, executor, queue, waits, names, clock, shutdown };
         worker.run_pool(workers, synced, sources).map(move |()| drop(registrations)).boxed()
     }
 }
@@ -353,6 +363,7 @@ struct Worker<Key> {
     executor: Executor,
     queue: Queue<Key>,
     waits: Arc<Waits>,
+    names: Arc<Names>,
     clock: Clock,
     shutdown: CancellationToken,
 }
@@ -393,10 +404,12 @@ impl<Key: QueueKey> Worker<Key> {
     }
 
     async fn reconcile(&self, key: &Key, attempt: &Attempt<'_>) -> ReconcileResult {
+        self.names.begin(key, &|target| self.executor.is_cached(target));
         let (mut plan, now) = match self.controller.snapshot_and_plan(key, &self.clock).await {
             Ok(Planned::Ready(plan, now)) => (plan, now),
             Ok(Planned::Nothing) => {
                 self.waits.remove(key);
+                self.names.forget(key);
                 return ReconcileResult { is_done: true, requeue_after: None };
             }
             Ok(Planned::Stale) => {
@@ -411,10 +424,17 @@ impl<Key: QueueKey> Worker<Key> {
             .map(|at| if at > now { at.duration_since(now).unsigned_abs() } else { BACKOFF_MIN });
         let requeue_after = requeue_after.into_iter().chain(self.waits.observe(key, &mut plan)).min();
 
+        self.names.assign(key, &mut plan, &|target| self.executor.is_cached(target));
         let outcome = attempt.apply(plan).await;
         self.controller.report_outcome(key, &outcome);
-        let is_done = attempt.finish(outcome, &self.shutdown).await;
-        ReconcileResult { is_done, requeue_after }
+
+        // A failed plan waits too: some of its writes may have succeeded, and the retry must not repeat them.
+        let is_observed = tokio::select! {
+            () = self.shutdown.cancelled() => false,
+            is_observed = self.executor.wait_until_observed(&outcome) => is_observed,
+        };
+        self.names.finish(key, &outcome.results, is_observed);
+        ReconcileResult { is_done: attempt.finish(outcome), requeue_after }
     }
 }
 
@@ -465,14 +485,8 @@ impl<'a> Attempt<'a> {
         outcome
     }
 
-    /// Waits until the informers have observed the writes. Returns whether the whole plan succeeded.
-    async fn finish(&self, outcome: PlanOutcome, shutdown: &CancellationToken) -> bool {
-        // A failed plan waits too: some of its writes may have succeeded, and the retry must not repeat them.
-        tokio::select! {
-            () = shutdown.cancelled() => {}
-            () = self.executor.wait_until_observed(&outcome) => {}
-        }
-
+    /// Logs and counts a failure. Returns whether the whole plan succeeded.
+    fn finish(&self, outcome: PlanOutcome) -> bool {
         let Some(error) = outcome.failure else { return true };
         let Self { controller, key, .. } = self;
         self.executor.metrics.failures.inc();
