@@ -4,6 +4,8 @@ use coracle_client::Informers;
 use coracle_client::driver::{Controller, Driver};
 use coracle_metrics::{Component, Registration, Source};
 use futures::FutureExt as _;
+use futures::future::{BoxFuture, Shared};
+use k8s_openapi::api::core::v1::Pod;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
@@ -18,6 +20,8 @@ pub(crate) struct Manager {
     pub(crate) stop: CancellationToken,
     tasks: JoinSet<()>,
     registrations: Vec<Registration>,
+    /// Completes when the cache has the pods that earlier leaders created.
+    pods_caught_up: Option<Shared<BoxFuture<'static, ()>>>,
 }
 
 impl Manager {
@@ -27,7 +31,15 @@ impl Manager {
         informers: Informers,
         stop: CancellationToken,
     ) -> Self {
-        Self { config, client, informers, stop, tasks: JoinSet::new(), registrations: Vec::new() }
+        Self {
+            config,
+            client,
+            informers,
+            stop,
+            tasks: JoinSet::new(),
+            registrations: Vec::new(),
+            pods_caught_up: None,
+        }
     }
 
     /// Returns a manager for controllers that start later and stop together with these.
@@ -38,6 +50,18 @@ impl Manager {
     pub(crate) fn start<C: Controller>(&mut self, driver: Driver<C>) {
         let driver = driver.metrics(&self.config.metrics).clock(self.config.clock.clone());
         self.tasks.spawn(driver.run(self.stop.clone()));
+    }
+
+    /// Starts a controller that creates pods with generated names. It would duplicate those that its cache lacks.
+    pub(crate) fn start_pod_creator<C: Controller>(&mut self, driver: Driver<C>) {
+        let caught_up = self.pods_caught_up();
+        self.start(driver.after(caught_up));
+    }
+
+    fn pods_caught_up(&mut self) -> BoxFuture<'static, ()> {
+        let Self { client, informers, pods_caught_up, .. } = self;
+        let shared = pods_caught_up.get_or_insert_with(|| informers.get::<Pod>().caught_up(client).shared());
+        shared.clone().boxed()
     }
 
     /// Spawns a controller that is not a [`Driver`]. On shutdown it is canceled by dropping it.

@@ -31,7 +31,7 @@ pub(crate) const CONTROLLERS: &[(&str, Start)] = &[
     (clusterroleaggregation::NAME, |m| m.start(clusterroleaggregation::driver(&m.client, &m.informers))),
     (cronjob::NAME, start_cron_jobs),
     (customdns::NAME, |m| m.start(customdns::driver(&m.client, &m.informers))),
-    (daemonset::NAME, |m| m.start(daemonset::driver(&m.client, &m.informers))),
+    (daemonset::NAME, |m| m.start_pod_creator(daemonset::driver(&m.client, &m.informers))),
     (deployment::NAME, |m| m.start(deployment::driver(&m.client, &m.informers, m.config.version))),
     (disruption::NAME, |m| m.start(disruption::driver(&m.client, &m.informers))),
     (endpointslice::NAME, |m| m.start(endpointslice::driver(&m.client, &m.informers))),
@@ -63,8 +63,12 @@ pub(crate) const CONTROLLERS: &[(&str, Start)] = &[
         }
     }),
     (podgc::NAME, |m| m.start(podgc::driver(&m.client, &m.informers, m.config.clock.clone()))),
-    (replicaset::NAME, |m| m.start(replicaset::driver(&m.client, &m.informers, m.config.version))),
-    (replicationcontroller::NAME, |m| m.start(replicationcontroller::driver(&m.client, &m.informers))),
+    (replicaset::NAME, |m| {
+        m.start_pod_creator(replicaset::driver(&m.client, &m.informers, m.config.version))
+    }),
+    (replicationcontroller::NAME, |m| {
+        m.start_pod_creator(replicationcontroller::driver(&m.client, &m.informers))
+    }),
     (crate::RESOURCE_QUOTA, |_| {}),
     (scaletozero::NAME, |m| m.start(scaletozero::driver(&m.client, &m.informers))),
     (loadbalancer::NAME, |m| {
@@ -180,7 +184,12 @@ async fn run_route_controllers(mut manager: Manager, mut desired: DesiredCertifi
 fn start_jobs(manager: &mut Manager) {
     let metrics = JobMetrics::default();
     manager.register(metrics.clone());
-    manager.start(job::driver(&manager.client, &manager.informers, metrics, manager.config.version));
+    manager.start_pod_creator(job::driver(
+        &manager.client,
+        &manager.informers,
+        metrics,
+        manager.config.version,
+    ));
 }
 
 fn start_node_ipam(manager: &mut Manager) {

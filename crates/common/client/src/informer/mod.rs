@@ -7,6 +7,7 @@
 //!
 //! An informer must never write to the API, and a slow subscriber must never delay another.
 
+mod catch_up;
 mod raw;
 mod reflector;
 mod store;
