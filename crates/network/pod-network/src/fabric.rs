@@ -4,6 +4,7 @@
 
 mod activation;
 mod admission;
+mod allowlist;
 mod api_server;
 mod connect;
 mod datagram_ports;
@@ -53,6 +54,7 @@ use crate::stream::{Io, Offer, Stream};
 use crate::tunnel::{TunnelConfig, Tunnels};
 use crate::usage::ServiceUsage;
 use admission::Originator;
+pub(crate) use allowlist::Allowlist;
 pub(crate) use datagram_socket::LocalDatagramSocket;
 pub(crate) use lookup::lookup_without_dns;
 pub use node_ports::NodePortStates;

@@ -11,6 +11,7 @@
 //! - NetworkPolicies are enforced on egress from and ingress to this node's pods: each node applies the rules
 //!   of its own pods. A denial shows as a refused connection. Policies see the pod's address, or the client's
 //!   for traffic through a node port or host port.
+//! - A container can be restricted to a list of hosts ([`PodNet::with_allowed_hosts`]).
 //! - The host reaches in through node ports and load balancers ([`Fabric::sync`] opens them), host ports
 //!   ([`AttachSpec::host_ports`]) and [`Fabric::dial`]; guests reach out through host routes and, where
 //!   [`Config::egress`] allows it, to addresses outside the cluster, never to the host's
@@ -76,6 +77,7 @@ mod traffic;
 mod tunnel;
 mod usage;
 
+pub use coracle_allowed_hosts as allowed_hosts;
 pub use coracle_dialer::connect_untrusted;
 pub use coracle_util::io::BoxIo;
 pub use datagram::{DATAGRAM_BYTES_MAX, Datagram};

@@ -6,11 +6,12 @@ use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
 use coracle_util::budget::{Reservation, Resource};
+use futures::future::BoxFuture;
 use tokio::sync::mpsc;
 
 use crate::drain::Inbound;
 use crate::error::Error;
-use crate::fabric::{Fabric, LocalDatagramSocket};
+use crate::fabric::{Allowlist, Fabric, LocalDatagramSocket};
 use crate::pod::Pod;
 use crate::port_owners::HostListener;
 use crate::ports::PortLease;
@@ -27,9 +28,21 @@ pub(crate) struct LocalNet {
     pub(crate) pod: Arc<Pod>,
     pub(crate) traffic: Option<Arc<Traffic>>,
     pub(crate) inbound: Option<Arc<Inbound>>,
+    pub(crate) allowlist: Option<Arc<Allowlist>>,
 }
 
 impl LocalNet {
+    pub(crate) fn new(fabric: Fabric, pod: Arc<Pod>) -> Self {
+        Self { fabric, pod, traffic: None, inbound: None, allowlist: None }
+    }
+
+    pub(crate) fn lookup<'a>(&'a self, name: &'a str) -> BoxFuture<'a, Result<Vec<IpAddr>, Error>> {
+        match &self.allowlist {
+            Some(allowlist) => Box::pin(self.fabric.lookup_allowed(allowlist, name)),
+            None => Box::pin(self.fabric.lookup_from(&self.pod, name)),
+        }
+    }
+
     pub(crate) async fn drain(&self) {
         if let Some(inbound) = &self.inbound {
             inbound.drain().await;
@@ -65,7 +78,7 @@ impl LocalNet {
             }
             opened = open();
         }
-        opened
+        Ok(opened?.with_allowlist(self.allowlist.clone()))
     }
 
     pub(crate) async fn connect_from(
@@ -77,7 +90,7 @@ impl LocalNet {
         let budget = self.pod.budget();
         let buffers = reserve_socket(&budget)?;
         let descriptor = budget.reserve(Resource::Descriptors, 1)?;
-        let stream = self.fabric.connect_from(&self.pod, to, lease, intent).await?;
+        let stream = self.fabric.connect_from(&self.pod, to, lease, intent, self.allowlist.as_ref()).await?;
         Ok(stream.with_charge(buffers, Some(descriptor)).with_traffic_counter(self.traffic.as_ref()))
     }
 }
@@ -100,9 +113,13 @@ impl LocalPort {
     }
 
     pub(crate) fn listen(self, backlog: usize) -> Result<LocalListener, Error> {
+        if self.net.allowlist.is_some() {
+            let reason = "a container with allowed hosts may not listen".into();
+            return Err(Error::AccessDenied { to: self.local_addr(), reason });
+        }
         let charge = reserve_socket(&self.net.pod.budget())?;
         let queue = self.lease.listen(backlog, self.net.inbound.clone())?;
-        let LocalNet { fabric, pod, traffic, inbound } = self.net;
+        let LocalNet { fabric, pod, traffic, inbound, .. } = self.net;
         let listening = SocketAddr::new(self.lease.address(), self.lease.port());
         let host_port = pod.spec.host_network.then(|| fabric.listen_on_host(&pod, listening)).transpose()?;
         Ok(LocalListener {

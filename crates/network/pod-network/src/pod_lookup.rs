@@ -70,7 +70,7 @@ impl Fabric {
     ) -> Result<Vec<IpAddr>, Error> {
         let _permit = pod.lookup_permits.acquire().await.map_err(|_| Error::Detached)?;
         self.wait_for_policies(pod).await;
-        let net = LocalNet { fabric: self.clone(), pod: Arc::clone(pod), traffic: None, inbound: None };
+        let net = LocalNet::new(self.clone(), Arc::clone(pod));
 
         let mut error = Error::NameNotFound(name.to_owned());
         for candidate in candidates {

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use bytes::Bytes;
+use coracle_allowed_hosts::AllowedHosts;
 use coracle_util::budget::Budget;
 use coracle_util::ipc::Channel;
 use futures::future::BoxFuture;
@@ -15,7 +16,7 @@ use futures::future::BoxFuture;
 use self::Side::{Local, Remote};
 use crate::datagram::Datagram;
 use crate::error::Error;
-use crate::fabric::{Config, Fabric, LocalDatagramSocket};
+use crate::fabric::{Allowlist, Config, Fabric, LocalDatagramSocket};
 use crate::filter::{DestinationFilter, check_destination};
 use crate::local_net::{LocalListener, LocalNet, LocalPort};
 use crate::peer::Peer;
@@ -60,7 +61,7 @@ impl Fabric {
 
 impl PodNet {
     pub(crate) fn new(fabric: Fabric, pod: Arc<Pod>) -> Self {
-        Self { side: Local(LocalNet { fabric, pod, traffic: None, inbound: None }), filter: None }
+        Self { side: Local(LocalNet::new(fabric, pod)), filter: None }
     }
 
     /// A worker's handle to the network of the container that the node [serves](Self::serve) on `channel`. Buffers in
@@ -94,11 +95,25 @@ impl PodNet {
         self
     }
 
-    /// A handle for one container, whose listeners are [drained](Self::drain) together.
+    /// A handle for one container, whose listeners are [drained](Self::drain) together. It has the same
+    /// [allowed hosts](Self::with_allowed_hosts), but none of the addresses that their names have resolved to.
     #[must_use]
     pub fn for_container(mut self) -> Self {
         if let Local(net) = &mut self.side {
             net.inbound = Some(Arc::default());
+            if let Some(allowlist) = &mut net.allowlist {
+                *allowlist = Allowlist::new(&net.pod, allowlist.hosts.clone());
+            }
+        }
+        self
+    }
+
+    /// Lets this handle resolve and reach only `hosts`, and not listen. The node enforces that, also when it
+    /// [serves](Self::serve) the handle to a worker.
+    #[must_use]
+    pub fn with_allowed_hosts(mut self, hosts: AllowedHosts) -> Self {
+        if let Local(net) = &mut self.side {
+            net.allowlist = Some(Allowlist::new(&net.pod, hosts));
         }
         self
     }
@@ -270,7 +285,7 @@ impl PodNet {
     /// [`Error::NameNotFound`], [`Error::LookupTimedOut`], [`Error::Detached`].
     pub fn lookup<'a>(&'a self, name: &'a str) -> BoxFuture<'a, Result<Vec<IpAddr>, Error>> {
         match &self.side {
-            Local(net) => Box::pin(net.fabric.lookup_from(&net.pod, name)),
+            Local(net) => net.lookup(name),
             Remote(net) => Box::pin(net.lookup(name)),
         }
     }

@@ -20,6 +20,7 @@ use std::net::IpAddr;
 use hickory_proto::op::ResponseCode;
 use hickory_proto::rr::{Name, RecordType};
 
+use crate::error::Error;
 use crate::names::{Answer, Names, Resolution};
 use message::{Query, Rejection};
 pub(crate) use message::{Transport, UpstreamQuery};
@@ -89,6 +90,28 @@ pub(crate) fn respond(names: &Names, message: &[u8], transport: Transport) -> Re
         response.add_negative_soa(&name, names);
     }
     Reply::Message(response.encode())
+}
+
+/// Answers a query with the result of looking up its name, which has no records other than addresses. `None` if the
+/// message is to be ignored.
+pub(crate) fn respond_with_lookup(
+    message: &[u8],
+    transport: Transport,
+    found: Result<Vec<IpAddr>, Error>,
+) -> Option<Vec<u8>> {
+    let Query { name, record_type, mut response } = match Query::parse(message, transport) {
+        Ok(query) => query,
+        Err(Rejection::Ignored) => return None,
+        Err(Rejection::Answered(answer)) => return Some(answer),
+    };
+    Some(match found {
+        Ok(addresses) => {
+            response.add_ips(&name, record_type, addresses);
+            response.encode()
+        }
+        Err(Error::NameNotFound(_)) => response.encode_error(ResponseCode::NXDomain),
+        Err(_) => response.encode_error(ResponseCode::ServFail),
+    })
 }
 
 /// Parses the address from a name under `in-addr.arpa` or `ip6.arpa`.

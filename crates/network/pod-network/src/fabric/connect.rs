@@ -14,7 +14,7 @@ use tokio::sync::oneshot;
 use tokio_util::task::AbortOnDropHandle;
 
 use super::activation::{EndpointPicker, ServiceConnection};
-use super::{BacklogPermit, CONNECT_TIMEOUT, Fabric, Originator};
+use super::{Allowlist, BacklogPermit, CONNECT_TIMEOUT, Fabric, Originator};
 use crate::error::Error;
 use crate::load::ConnectionGuard;
 use crate::pipe;
@@ -53,8 +53,18 @@ impl Fabric {
         to: SocketAddr,
         lease: Option<PortLease<Box<Stream>>>,
         intent: &Intent,
+        allowlist: Option<&Arc<Allowlist>>,
     ) -> Result<Stream, Error> {
         let to = SocketAddr::new(to.ip().to_canonical(), to.port());
+        let is_restricted_dns =
+            allowlist.is_some() && self.routes().service(&to).is_some_and(|route| route.is_name_server);
+        if let Some(allowlist) = allowlist
+            && !is_restricted_dns
+        {
+            self.check_allowed(allowlist, to)?;
+        }
+        let intent = if allowlist.is_some() { &Intent::RestrictedSocket } else { intent };
+
         let node_target = self.resolve_node_target(pod, to);
         let own =
             node_target.is_none() && !self.is_colocated_node(pod, to, false) && pod.is_own_address(to.ip());
@@ -68,6 +78,9 @@ impl Fabric {
         let from = SocketAddr::new(source, lease.port());
         let originator = Originator::Pod(pod);
         let (io, load) = match node_target {
+            _ if is_restricted_dns => {
+                (Box::pin(self.connect_name_server(originator, from, to, allowlist)).await?, None)
+            }
             Some(NodeTarget::NodePort(route)) => {
                 let call = ServiceConnection { origin: Origin::Internal, client: pod.ip, to };
                 let picker = EndpointPicker::new(self, &route, call, |routes| {
@@ -242,7 +255,7 @@ impl Fabric {
         let routes = self.routes();
         let picker = match routes.service(&to) {
             Some(route) if route.is_name_server => {
-                return Ok((self.connect_name_server(originator, from, to).await?, None));
+                return Ok((self.connect_name_server(originator, from, to, None).await?, None));
             }
             Some(route) => {
                 let call = ServiceConnection { origin: Origin::Internal, client: from.ip(), to };

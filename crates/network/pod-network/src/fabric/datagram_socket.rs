@@ -21,7 +21,7 @@ use tokio::net::UdpSocket;
 use tokio::sync::mpsc::{self, Receiver, Sender};
 use tokio_util::task::AbortOnDropHandle;
 
-use super::{Fabric, Originator};
+use super::{Allowlist, Fabric, Originator};
 use crate::conntrack::UDP_FLOW_TIMEOUT;
 use crate::datagram::{DATAGRAM_BYTES_MAX, Datagram};
 use crate::error::Error;
@@ -54,6 +54,9 @@ pub(crate) struct LocalDatagramSocket {
     services: LruCache<SocketAddr, (SocketAddr, Instant)>,
     host: Option<HostSocket>,
     traffic: Option<Arc<Traffic>>,
+    allowlist: Option<Arc<Allowlist>>,
+    /// With an allowlist, the addresses that the guest has sent to. Datagrams from others are dropped.
+    contacted: LruCache<SocketAddr, ()>,
     _charge: Reservation,
 }
 
@@ -74,7 +77,23 @@ impl LocalDatagramSocket {
         } else {
             None
         };
-        Ok(Self { fabric, pod, lease, queue, services: lru::new(PEERS_MAX), host, traffic, _charge })
+        Ok(Self {
+            fabric,
+            pod,
+            lease,
+            queue,
+            services: lru::new(PEERS_MAX),
+            host,
+            traffic,
+            allowlist: None,
+            contacted: lru::new(PEERS_MAX),
+            _charge,
+        })
+    }
+
+    /// With an allowlist, the socket sends only to allowed hosts, and receives only their replies.
+    pub(crate) fn with_allowlist(self, allowlist: Option<Arc<Allowlist>>) -> Self {
+        Self { allowlist, ..self }
     }
 
     /// The bound address, with the port that was chosen.
@@ -98,6 +117,15 @@ impl LocalDatagramSocket {
         }
         let to = SocketAddr::new(to.ip().to_canonical(), to.port());
         let routes = self.fabric.routes();
+        if let Some(allowlist) = &self.allowlist {
+            if routes.datagram_service(&to).is_some_and(|route| route.is_name_server) {
+                self.contacted.insert(to, ());
+                return self.query_dns(&bytes, to);
+            }
+            self.fabric.check_allowed(allowlist, to)?;
+            self.contacted.insert(to, ());
+        }
+
         let node_port = self.fabric.datagram_node_port(&self.pod, &routes, to);
         let host_port = match node_port {
             Some(_) => None,
@@ -161,7 +189,7 @@ impl LocalDatagramSocket {
         if self.fabric.authorize_datagram_egress(&self.pod, port, server)?
             && let Some(queue) = self.pod.datagram_ports.listener(address, port)
         {
-            self.fabric.serve_dns_datagram(&self.pod, message, server, queue);
+            self.fabric.serve_dns_datagram(&self.pod, message, server, queue, self.allowlist.as_ref());
         }
         Ok(())
     }
@@ -238,7 +266,12 @@ impl LocalDatagramSocket {
 
     /// Polls for the next datagram.
     pub(crate) fn poll_receive(&mut self, cx: &mut Context<'_>) -> Poll<Result<Datagram, Error>> {
-        let datagram = ready!(self.poll_next(cx))?;
+        let datagram = loop {
+            let datagram = ready!(self.poll_next(cx))?;
+            if self.allowlist.is_none() || self.contacted.peek(&datagram.from).is_some() {
+                break datagram;
+            }
+        };
         if let Some(traffic) = &self.traffic {
             traffic.add_received(datagram.bytes.len());
         }

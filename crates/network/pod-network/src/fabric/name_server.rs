@@ -12,7 +12,7 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use super::datagram_socket::enqueue;
-use super::{Fabric, Inner, Originator};
+use super::{Allowlist, Fabric, Inner, Originator};
 use crate::datagram::Datagram;
 use crate::dns::{self, Reply, Transport, UpstreamQuery, with_length_prefix};
 use crate::error::Error;
@@ -36,12 +36,25 @@ impl Fabric {
         message: &[u8],
         server: SocketAddr,
         client: Queue<Datagram>,
+        allowlist: Option<&Arc<Allowlist>>,
     ) {
         let budget = pod.budget();
         let pod_ip = Some(pod.ip);
         let send = move |response: Vec<u8>| {
             enqueue(&client, &budget, Datagram { from: server, bytes: response.into() })
         };
+        if let Some(allowlist) = allowlist {
+            // Beyond the limit, the query is dropped and the client repeats it.
+            let Ok(permit) = Arc::clone(&pod.dns_permits).try_acquire_owned() else { return };
+            let response = self.respond_allowed(Arc::clone(allowlist), message.to_vec(), Transport::Udp);
+            self.inner.runtime.spawn(async move {
+                if let Some(response) = response.await {
+                    send(response);
+                }
+                drop(permit);
+            });
+            return;
+        }
         if self.record_query(message) {
             // Beyond the limit, the query is dropped and the client repeats it.
             let Ok(permit) = Arc::clone(&pod.dns_permits).try_acquire_owned() else { return };
@@ -82,6 +95,7 @@ impl Fabric {
         originator: Originator<'_>,
         from: SocketAddr,
         to: SocketAddr,
+        allowlist: Option<&Arc<Allowlist>>,
     ) -> Result<Io, Error> {
         self.authorize_egress(originator, to).await?;
         let permits = match originator {
@@ -94,6 +108,7 @@ impl Fabric {
             stream: Stream::new(Io::Pipe(far), to, from, None),
             pod_ip: matches!(originator, Originator::Pod(_)).then_some(from.ip()),
             namespace: originator.namespace().to_owned(),
+            allowlist: allowlist.cloned(),
             permits,
             _permit: permit,
         };
@@ -137,6 +152,7 @@ struct Client {
     /// Set if the client is a pod of this node.
     pod_ip: Option<IpAddr>,
     namespace: String,
+    allowlist: Option<Arc<Allowlist>>,
     /// Limits this client's upstream queries.
     permits: Arc<Semaphore>,
     _permit: OwnedSemaphorePermit,
@@ -150,8 +166,14 @@ impl Client {
             tokio::task::coop::consume_budget().await;
             let Some(inner) = fabric.upgrade() else { return };
             let fabric = Fabric { inner };
-            fabric.hold_while(|| fabric.record_query(&message)).await;
-            let response = match dns::respond(&fabric.routes().names, &message, Transport::Tcp) {
+            let reply = if let Some(allowlist) = self.allowlist.clone() {
+                let response = fabric.respond_allowed(allowlist, message, Transport::Tcp).await;
+                response.map_or(Reply::Ignore, Reply::Message)
+            } else {
+                fabric.hold_while(|| fabric.record_query(&message)).await;
+                dns::respond(&fabric.routes().names, &message, Transport::Tcp)
+            };
+            let response = match reply {
                 Reply::Message(response) => response,
                 Reply::Forward(query) => {
                     fabric.query_upstream(query, self.pod_ip, &self.namespace, &self.permits).await

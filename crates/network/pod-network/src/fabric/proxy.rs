@@ -79,7 +79,8 @@ impl Fabric {
         Some(ProxyRoute { proxy, name, is_name_inferred: matches!(intent, Intent::Socket), is_plain_http })
     }
 
-    fn is_external(&self, to: SocketAddr) -> bool {
+    /// Whether `to` is outside the cluster, and not forbidden to pods.
+    pub(super) fn is_external(&self, to: SocketAddr) -> bool {
         let config = &self.inner.config;
         let routes = self.routes();
         let address = to.ip();

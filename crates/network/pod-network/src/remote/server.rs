@@ -96,7 +96,7 @@ impl Server {
                 self.serve_datagrams(call, net.bind_datagrams(at.ip(), at.port())?).await
             }
             Request::Lookup(name) => {
-                let addresses = call.unless_closed(net.fabric.lookup_from(&net.pod, &name)).await??;
+                let addresses = call.unless_closed(net.lookup(&name)).await??;
                 self.respond_with_list(call, &addresses).await
             }
             Request::ListSockets { is_udp } => self.respond_with_list(call, &net.pod.listening(is_udp)).await,

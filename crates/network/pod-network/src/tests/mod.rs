@@ -1,6 +1,7 @@
 //! Tests the fabric as the runtime and the proxy use it, on one node and across two.
 
 mod activation;
+mod allowed_hosts;
 mod datagrams;
 mod fixtures;
 mod load_balancers;

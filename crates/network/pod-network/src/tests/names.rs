@@ -10,7 +10,7 @@ use tokio::net::UdpSocket;
 use super::fixtures::{self, attach, endpoint, fabric, fabric_with, ip, policies};
 use crate::{AttachSpec, Config, DatagramSocket, Egress, Error, Fabric, PodNet, Resolver};
 
-const SERVER: &str = "10.0.0.10:53";
+pub const SERVER: &str = "10.0.0.10:53";
 
 /// The Services `web` and `kube-dns`, the latter with optional endpoints.
 pub fn request(generation: u64, endpoints: &[Endpoint]) -> SyncRequest {
@@ -37,7 +37,7 @@ pub fn request(generation: u64, endpoints: &[Endpoint]) -> SyncRequest {
 }
 
 /// Encodes an A query for `name`.
-fn question(id: u8, name: &str) -> Vec<u8> {
+pub fn question(id: u8, name: &str) -> Vec<u8> {
     let mut message = vec![0, id, 1, 0, 0, 1, 0, 0, 0, 0, 0, 0];
     for label in name.split('.') {
         message.push(label.len() as u8);
@@ -48,7 +48,7 @@ fn question(id: u8, name: &str) -> Vec<u8> {
 }
 
 /// Returns the response code and, if there are records, the last address.
-fn parse_response(answer: &[u8]) -> (u8, Option<[u8; 4]>) {
+pub fn parse_response(answer: &[u8]) -> (u8, Option<[u8; 4]>) {
     let address = (answer[7] > 0).then(|| answer[answer.len() - 4..].try_into().unwrap());
     (answer[3] & 0xf, address)
 }
