@@ -11,7 +11,7 @@ use coracle_images::{Image, ImageInfo, ReadError, Root};
 use coracle_pod_network::PodNet;
 use coracle_wasi::files;
 use coracle_wasi::image::GuestImage;
-use coracle_wasi::spec::{SpecError, has_network, refuse_host_access};
+use coracle_wasi::spec::{NetworkAccess, SpecError, network_access, refuse_host_access};
 
 use super::containers::log_path;
 use super::{Container, NodeError, NodeRuntime, Sandbox};
@@ -78,7 +78,11 @@ impl NodeRuntime {
             config: config.clone(),
         };
 
-        let net = if has_network(&sandbox.config)? { sandbox.net()? } else { PodNet::isolated()? };
+        let net = match network_access(&sandbox.config)? {
+            NetworkAccess::Pod => sandbox.net()?,
+            NetworkAccess::Hosts(hosts) => sandbox.net()?.with_allowed_hosts(hosts),
+            NetworkAccess::None => PodNet::isolated()?,
+        };
         let net = net.with_traffic_counter(Arc::clone(&sandbox.account.traffic)).for_container();
         let created = sandbox.pod(|| self.new_pod(sandbox))?.create(launch, net).await?;
         Ok((PreparedContainer { created, paths }, config))

@@ -1,4 +1,4 @@
-//! Pod annotations for a command that runs to completion: its input, its time limit and its network.
+//! Pod annotations for a command that runs to completion: its input and its time limit.
 
 use std::time::Duration;
 
@@ -10,8 +10,6 @@ use super::SpecError;
 const STDIN_ANNOTATION: &str = "runtime.coracle.dev/stdin";
 /// How long the command may run, which excludes pulling and compiling it.
 const TIME_LIMIT_ANNOTATION: &str = "runtime.coracle.dev/time-limit-seconds";
-/// `pod`, which is the default, or `none`.
-const NETWORK_ANNOTATION: &str = "runtime.coracle.dev/network";
 
 /// How a container's main command runs.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -49,18 +47,6 @@ impl CommandSettings {
             },
         };
         Ok(Self { input, time_limit })
-    }
-}
-
-/// Whether a pod's containers may use its network.
-///
-/// # Errors
-/// If the annotation has an unknown value.
-pub fn has_network(sandbox: &PodSandboxConfig) -> Result<bool, SpecError> {
-    match sandbox.annotations.get(NETWORK_ANNOTATION).map(String::as_str) {
-        None | Some("pod") => Ok(true),
-        Some("none") => Ok(false),
-        Some(other) => Err(invalid(NETWORK_ANNOTATION, other, "pod or none")),
     }
 }
 

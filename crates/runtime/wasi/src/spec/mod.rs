@@ -3,15 +3,16 @@
 
 mod command;
 mod http;
+mod network;
 mod triggers;
 
 use coracle_cri::runtime::v1::{ContainerConfig, PodSandboxConfig};
 use serde::Deserialize;
 use std::collections::HashMap;
 
-pub use command::has_network;
 pub(crate) use command::{CommandSettings, Input};
 pub(crate) use http::HttpSettings;
+pub use network::{NetworkAccess, network_access};
 use triggers::TriggerSettings;
 
 /// Annotation in which kubelets pass a container's ports.
