@@ -134,6 +134,20 @@ pub struct Template {
     /// A command and its arguments, which run once before each release starts. The release fails if the command does.
     #[serde(skip_serializing_if = "is_default")]
     pub release_command: Vec<String>,
+    /// How long each run of a job may take, from 1s to 24h.
+    #[serde(skip_serializing_if = "is_default")]
+    pub time_limit: Option<String>,
+    /// Makes a job a sandbox for untrusted code. It has no key-value stores, and no network except for allowedHosts.
+    /// Users who may only run it can send arguments and files, and see only their own runs.
+    #[serde(skip_serializing_if = "is_default")]
+    pub sandbox: bool,
+    /// Denies a job all network access, including DNS.
+    #[serde(skip_serializing_if = "is_default")]
+    pub no_network: bool,
+    /// The only hosts that a job may resolve and reach: Services of its namespace, DNS names, wildcards such as
+    /// *.example.com, IP addresses and CIDRs, each with an optional :PORT. The default is all, or none for a sandbox.
+    #[serde(skip_serializing_if = "is_default")]
+    pub allowed_hosts: Vec<String>,
     /// The CPU limit of each pod, such as 500m.
     #[serde(deserialize_with = "quantity")]
     #[schemars(schema_with = "quantity_schema")]
@@ -291,6 +305,18 @@ impl Template {
     #[must_use]
     pub fn has_database(&self) -> bool {
         self.sqlite.is_some() || self.migrations.is_some()
+    }
+
+    /// Whether its pods reach no hosts other than its `allowedHosts`, if it has any.
+    #[must_use]
+    pub fn restricts_network(&self) -> bool {
+        self.sandbox || self.no_network || !self.allowed_hosts.is_empty()
+    }
+
+    /// The value of `timeLimit`, if it is set.
+    #[must_use]
+    pub fn time_limit(&self) -> Option<Duration> {
+        parse_duration(self.time_limit.as_deref()?).ok()
     }
 
     /// The value of `healthTimeout`, or its default.

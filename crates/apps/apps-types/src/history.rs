@@ -75,6 +75,7 @@ impl History {
 fn is_same(target: &Release, serving: &Release, compares_secrets: bool) -> bool {
     let settings = |release: &Release| {
         let mut template = Template { revision: None, from_release: None, ..release.rollback_template() };
+        template.keep_restrictions(&serving.spec.template);
         if !compares_secrets {
             template.keep_secrets(&Template::default());
         }
@@ -143,6 +144,13 @@ mod tests {
         for restores_secrets in [false, true] {
             assert_eq!(history.previous(restores_secrets).unwrap().spec.number, 1);
         }
+    }
+
+    #[test]
+    fn rollback_skips_a_release_that_only_lacks_restrictions() {
+        let mut history = history("a+ b+ b+");
+        Arc::make_mut(&mut history.0[0]).spec.template.no_network = true;
+        assert_eq!(history.previous(false).unwrap().spec.number, 1);
     }
 
     #[test]

@@ -35,7 +35,7 @@ const REQUESTS_PER_INSTANCE: &str = "http.coracle.dev/requests-per-instance";
 /// The pod annotation with the location of the default key-value stores.
 pub(crate) const KEY_VALUE_STORE: &str = "keyvalue.coracle.dev/store";
 /// The pod annotation that limits the network.
-pub(crate) const NETWORK: &str = "runtime.coracle.dev/network";
+pub(crate) const NETWORK: &str = coracle_allowed_hosts::ANNOTATION;
 /// The prefix of the extended resources for devices.
 const DEVICE_PREFIX: &str = "devices.coracle.dev/";
 
@@ -65,8 +65,13 @@ pub fn metadata(app: &App, release: &Release) -> ObjectMeta {
         annotate(&mut metadata, MIGRATIONS, directory.trim_start_matches('/'));
         annotate(&mut metadata, DATABASE, template.sqlite.as_deref().unwrap_or("default"));
     }
-    if template.key_value_store == Some(StoreLocation::Node) {
+    if template.sandbox {
+        annotate(&mut metadata, KEY_VALUE_STORE, "none");
+    } else if template.key_value_store == Some(StoreLocation::Node) {
         annotate(&mut metadata, KEY_VALUE_STORE, "node");
+    }
+    if template.restricts_network() {
+        annotate(&mut metadata, NETWORK, &coracle_allowed_hosts::annotation_value(&template.allowed_hosts));
     }
     if let Some(count) = template.requests_per_instance {
         annotate(&mut metadata, REQUESTS_PER_INSTANCE, &count.to_string());
@@ -233,4 +238,27 @@ pub fn seconds(duration: Duration) -> i32 {
 
 fn non_empty<T>(items: Vec<T>) -> Option<Vec<T>> {
     (!items.is_empty()).then_some(items)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    // Threat model: Runs
+    #[test]
+    fn restrictions_become_annotations() {
+        for (text, network, store) in [
+            ("", None, None),
+            ("noNetwork=true&podAnnotation=runtime.coracle.dev/network=pod", Some("none"), None),
+            ("allowedHost=pod&allowedHost=a.test:443", Some("hosts=pod,a.test:443"), None),
+            ("sandbox=true", Some("none"), Some("none")),
+            ("sandbox=true&allowedHost=billing", Some("hosts=billing"), Some("none")),
+        ] {
+            let mut release = Release::default();
+            release.spec.template = crate::settings::tests::spec(text).unwrap().template;
+            let pod = metadata(&App::default(), &release);
+            assert_eq!(object::annotation(&pod, NETWORK), network, "{text}");
+            assert_eq!(object::annotation(&pod, KEY_VALUE_STORE), store, "{text}");
+        }
+    }
 }

@@ -56,6 +56,10 @@ pub const ALL: &[Setting] = &[
     repeated("args", "arg", Shape::Arguments),
     single("releaseCommand", Shape::Arguments),
     single("runOverrides", Shape::Boolean),
+    single("timeLimit", Shape::Text),
+    single("sandbox", Shape::Boolean),
+    single("noNetwork", Shape::Boolean),
+    repeated("allowedHosts", "allowedHost", Shape::List),
     single("cpu", Shape::Text),
     single("memory", Shape::Text),
     single("replicas", COUNT),
@@ -86,7 +90,9 @@ pub const ALL: &[Setting] = &[
 ];
 
 /// Fields, and the earlier settings that setting them removes.
-const REPLACES: [(&str, &[&str]); 3] = [
+const REPLACES: [(&str, &[&str]); 5] = [
+    ("noNetwork", &["allowedHosts"]),
+    ("allowedHosts", &["noNetwork"]),
     ("replicas", &["scaleToZero"]),
     ("scaleToZero", &["replicas"]),
     ("eachNode", &["replicas", "scaleToZero", "maxReplicas", "targetCpu"]),
@@ -385,7 +391,8 @@ impl Change {
 
     /// Combines the current values of one setting with those of the change.
     fn merge(&self, setting: &Setting, mut current: Vec<String>) -> Result<Vec<String>, InvalidSetting> {
-        let is_replaced = self.set.iter().any(|(other, _)| other.replaces(setting));
+        // Turning a setting off replaces nothing.
+        let is_replaced = self.set.iter().any(|(other, text)| other.replaces(setting) && text != "false");
         if is_replaced || (self.sets(setting) && !setting.has_items()) {
             current.clear();
         }
@@ -470,6 +477,10 @@ pub(crate) mod tests {
             ("replicas=2", "scaleToZero=1m", "scaleToZero=1m"),
             ("scaleToZero=1m&maxReplicas=3", "replicas=2", "replicas=2"),
             ("replicas=2&targetCpu=1", "eachNode=site=a", "eachNode=site=a"),
+            ("noNetwork=true", "allowedHost=a", "allowedHost=a"),
+            ("allowedHost=a", "noNetwork=true", "noNetwork=true"),
+            ("allowedHost=a", "noNetwork=false", "allowedHost=a"),
+            ("allowedHost=a:80&allowedHost=b", "unset=allowed-host:a:80", "allowedHost=b"),
         ] {
             let changed = change(text).unwrap().apply(&spec(base).unwrap());
             assert_eq!(changed.unwrap(), spec(expected).unwrap(), "{text}");

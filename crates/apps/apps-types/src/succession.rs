@@ -1,4 +1,5 @@
-//! What a release takes over from the one before it, unless a user asks otherwise: its data, its secrets and its type.
+//! What a release takes over from the one before it, unless a user asks otherwise: its data, its secrets, its
+//! restrictions and its type.
 
 use crate::app::{AppType, Template};
 use crate::release::{ImageTraits, Release, VOLUME_DEFAULT};
@@ -33,6 +34,16 @@ impl Template {
         self.runtime_config.clone_from(&previous.runtime_config);
     }
 
+    /// Keeps a rollback from lifting the restrictions of `previous`: a sandbox remains one, and reaches no further hosts.
+    pub fn keep_restrictions(&mut self, previous: &Self) {
+        let is_offline = self.restricts_network() && self.allowed_hosts.is_empty();
+        if previous.restricts_network() && !is_offline {
+            self.no_network = previous.no_network;
+            self.allowed_hosts.clone_from(&previous.allowed_hosts);
+        }
+        self.sandbox |= previous.sandbox;
+    }
+
     /// Removes the settings that locate data. A rollback does not restore them.
     pub(crate) fn without_storage(self) -> Self {
         Self { volume: None, volume_claim: None, host_path: None, key_value_store: None, ..self }
@@ -61,6 +72,7 @@ impl Release {
     #[must_use]
     pub fn is_restored_by(&self, template: &Template) -> bool {
         let mut own = Template { restore_secrets: template.restore_secrets, ..self.rollback_template() };
+        own.keep_restrictions(template);
         if !template.restore_secrets {
             own.keep_secrets(template);
             // A rollback omits the variables that have since become secrets.
@@ -99,6 +111,27 @@ mod tests {
             let (mut template, traits) = version(next);
             template.keep_volume(traits, &previous_template, previous_traits);
             assert_eq!(template, version(expected).0, "{previous} {next}");
+        }
+    }
+
+    // Threat model: Runs
+    #[test]
+    fn rollback_lifts_no_restriction() {
+        for (current, target, expected) in [
+            ("noNetwork=true", "", "noNetwork=true"),
+            ("sandbox=true", "allowedHost=a", "sandbox=true"),
+            ("allowedHost=a", "allowedHost=a&allowedHost=b", "allowedHost=a"),
+            ("sandbox=true&allowedHost=a", "sandbox=true", "sandbox=true"),
+            ("", "sandbox=true&allowedHost=a", "sandbox=true&allowedHost=a"),
+        ] {
+            let mut release = Release::default();
+            release.spec.template = version(target).0;
+            let mut template = release.rollback_template();
+            template.keep_restrictions(&version(current).0);
+
+            assert!(release.is_restored_by(&template), "{current} {target}");
+            template.from_release = None;
+            assert_eq!(template, version(expected).0, "{current} {target}");
         }
     }
 

@@ -5,6 +5,7 @@ use std::net::IpAddr;
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
+use coracle_allowed_hosts::{AllowedHost, HOST_SYNTAX};
 use coracle_api::names::{
     config_map_key, dns1123_label, dns1123_subdomain, label_value, qualified_name, wildcard_dns1123_subdomain,
 };
@@ -32,6 +33,7 @@ const SECOND: Duration = Duration::from_secs(1);
 const IDLE_TIMES: RangeInclusive<Duration> = SECOND..=Duration::from_secs(365 * 24 * 3600);
 const HEALTH_TIMEOUTS: RangeInclusive<Duration> = SECOND..=Duration::from_secs(600);
 const UNHEALTHY_TIMEOUTS: RangeInclusive<Duration> = SECOND..=Duration::from_secs(24 * 3600);
+const TIME_LIMITS: RangeInclusive<Duration> = SECOND..=Duration::from_secs(24 * 3600);
 /// A release that has to stop the previous one fails if that takes 30 minutes.
 const DRAIN_TIMEOUTS: RangeInclusive<Duration> = SECOND..=Duration::from_secs(20 * 60);
 
@@ -46,6 +48,8 @@ const SERVICE_FIELDS: [&str; 8] = [
     "requestsPerInstance",
     "spa",
 ];
+/// The fields that restrict the runs of a job.
+const RUN_FIELDS: [&str; 4] = ["timeLimit", "sandbox", "noNetwork", "allowedHosts"];
 /// The fields that need a number of replicas.
 const REPLICA_FIELDS: [&str; 4] = ["replicas", "scaleToZero", "maxReplicas", "targetCpu"];
 
@@ -169,6 +173,9 @@ fn validate_program(template: &Template) -> Result {
         within(UNHEALTHY_TIMEOUTS),
     )?;
     check("drainTimeout", &template.drain_timeout, "a duration from 1s to 20m", within(DRAIN_TIMEOUTS))?;
+    check("timeLimit", &template.time_limit, "a duration from 1s to 24h", within(TIME_LIMITS))?;
+    check("allowedHosts", &template.allowed_hosts, HOST_SYNTAX, |text| text.parse::<AllowedHost>().is_ok())?;
+    check_list("allowedHosts", &template.allowed_hosts, coracle_allowed_hosts::HOSTS_MAX)?;
     let expected = "an annotation that is not reserved for Coracle or Kubernetes";
     check("podAnnotations", template.pod_annotations.keys(), expected, is_allowed_annotation)
 }
@@ -246,6 +253,13 @@ fn validate_combination(spec: &AppSpec, app_type: AppType) -> Result {
 
     if app_type != AppType::Job {
         forbid(spec, &["runOverrides"], "no value, because only a job has runs that users can start")?;
+        forbid(spec, &RUN_FIELDS, "no value, because only a job supports it")?;
+    }
+    if template.no_network {
+        forbid(spec, &["allowedHosts"], "only one of noNetwork and allowedHosts")?;
+    }
+    if template.sandbox {
+        forbid(spec, &["keyValueStore"], "no value, because a sandbox has no key-value stores")?;
     }
     if template.is_per_node() {
         forbid(spec, &REPLICA_FIELDS, "no value, because eachNode determines the number of pods")?;
@@ -388,6 +402,7 @@ mod tests {
             "replicas=2&targetCpu=250m&volume=1Gi&podAnnotation=http.coracle.dev/backlog=1",
             "type=worker&eachNode=site=a&device=serial&hostPath=/var/lib/a&sqlite=default",
             "type=job&schedule=@every 90s&volumeClaim=data",
+            "type=job&sandbox=true&allowedHost=*.a.test:443&timeLimit=24h&volume=1Gi&secret=a",
         ] {
             assert_eq!(validate(&spec(text).unwrap()), Ok(()), "{text}");
         }
@@ -422,6 +437,13 @@ mod tests {
             ("type=job&replicas=2", "replicas"),
             ("type=job&schedule=@daily /a", "schedules"),
             ("type=job&eachNode=a=b", "eachNode"),
+            ("type=job&timeLimit=25h", "timeLimit"),
+            ("type=job&allowedHost=a,b", "allowedHosts"),
+            ("type=job&allowedHost=a&noNetwork=true", "allowedHosts"),
+            ("type=job&sandbox=true&keyValueStore=node", "keyValueStore"),
+            ("type=job&podAnnotation=runtime.coracle.dev/network=pod", "podAnnotations"),
+            ("type=worker&noNetwork=true", "noNetwork"),
+            ("sandbox=true", "sandbox"),
             ("eachNode=a=b&volume=1Gi", "volume"),
         ] {
             assert_eq!(validate(&spec(text).unwrap()).unwrap_err().field, field, "{text}");

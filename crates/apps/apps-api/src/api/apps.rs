@@ -161,7 +161,8 @@ struct ImageOption {
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
 struct ReplaceOption {
-    /// Returns omitted settings to their defaults, except for the number of pods, access control and the location of data.
+    /// Returns omitted settings to their defaults, except for the number of pods, access control, a job's sandbox and
+    /// network restrictions, and the location of data.
     replace: bool,
 }
 

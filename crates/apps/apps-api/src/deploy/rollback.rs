@@ -1,4 +1,5 @@
-//! Derives an App's next spec from an earlier release. The application keeps its data, and by default its secrets.
+//! Derives an App's next spec from an earlier release. The application keeps its data and its restrictions, and by
+//! default its secrets.
 
 use coracle_api::status::Status;
 use coracle_apps_types::validation::validate_for_image;
@@ -37,6 +38,7 @@ impl Rollback {
         let current_traits = history.traits_of(&current.image).unwrap_or_default();
         template.keep_volume(target.spec.traits, &current, current_traits);
         template.key_value_store = current.key_value_store;
+        template.keep_restrictions(&current);
         template.restore_secrets = self.restore_secrets;
         if !self.restore_secrets {
             template.keep_secrets(&current);

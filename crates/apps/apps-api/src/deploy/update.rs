@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use axum::body::Body;
 use coracle_api::status::Status;
-use coracle_apps_types::settings::{self, Change};
+use coracle_apps_types::settings::{self, Change, Setting};
 use coracle_apps_types::validation::{InvalidSetting, validate, validate_for_image};
 use coracle_apps_types::{App, AppSpec, History, ImageTraits, Template, names};
 use coracle_hint::Message;
@@ -213,6 +213,12 @@ impl Update {
             );
         }
 
+        if base.template.restricts_network() && !spec.template.restricts_network() {
+            warnings.push(
+                "the application can reach all hosts, because its network is no longer restricted".to_owned(),
+            );
+        }
+
         let traits = self.package.as_ref().map(|package| package.traits).unwrap_or_default();
         let keeps_volume = spec.template.mounts_data(traits);
         if (base.template.volume.is_some() || base.template.has_database()) && !keeps_volume {
@@ -249,11 +255,16 @@ fn check_files(package: &Package, template: &Template) -> Result<(), Status> {
     Ok(())
 }
 
-/// Returns a spec without its settings, except for its access control and the location of its key-value data.
+/// Returns a spec without its settings, except for its access control, the restrictions of a job, and the location of
+/// its key-value data.
 fn reset(spec: &AppSpec) -> Result<AppSpec, InvalidSetting> {
-    let removed = settings::ALL
-        .iter()
-        .filter(|setting| setting.field != "keyValueStore" && !setting.is_access_control());
+    let is_kept = |setting: &Setting| match setting.field {
+        "keyValueStore" | "sandbox" | "noNetwork" => true,
+        // Without its list, a sandbox reaches no host, and any other job reaches all.
+        "allowedHosts" => !spec.template.sandbox,
+        _ => setting.is_access_control(),
+    };
+    let removed = settings::ALL.iter().filter(|setting| !is_kept(setting));
     Change { unset: removed.map(|setting| (setting, None)).collect(), set: Vec::new() }.apply(spec)
 }
 
@@ -323,6 +334,27 @@ async fn version<K: k8s_openapi::Resource>(
         None => {
             let expected = format!("a {} in namespace {}", K::KIND, id.namespace);
             Err(invalid_setting(&InvalidSetting::new(field, name, expected)))
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    // Threat model: Runs
+    #[test]
+    fn replacing_the_settings_lifts_no_restriction() {
+        let offline = Template { no_network: true, ..Template::default() };
+        let listed = Template { allowed_hosts: vec!["billing".to_owned()], ..Template::default() };
+        let sandbox = Template { sandbox: true, ..Template::default() };
+        for (before, after) in [
+            (offline.clone(), offline),
+            (Template { sandbox: true, ..listed.clone() }, sandbox),
+            (listed.clone(), listed),
+        ] {
+            let spec = AppSpec { template: before, ..AppSpec::default() };
+            assert_eq!(reset(&spec).unwrap().template, after);
         }
     }
 }

@@ -37,6 +37,20 @@ pub struct SettingArgs {
     /// Allow tokens with the run role to set the arguments, variables, time limit and retries of a job's runs.
     #[arg(long)]
     pub run_overrides: bool,
+    /// How long each run of a job may take, from `1s` to `24h`.
+    #[arg(long, value_name = "DURATION")]
+    pub time_limit: Option<String>,
+    /// Make a job a sandbox for untrusted code, with private runs, no key-value stores, and no network except for
+    /// `--allowed-host`.
+    #[arg(long)]
+    pub sandbox: bool,
+    /// Deny a job all network access, including DNS.
+    #[arg(long)]
+    pub no_network: bool,
+    /// Let a job reach only this Service, DNS name, `*.DOMAIN`, IP address or CIDR (repeatable) [default: all, or none
+    /// for a sandbox].
+    #[arg(long = "allowed-host", value_name = "HOST[:PORT]")]
+    pub allowed_hosts: Vec<String>,
     /// The number and size of pods.
     #[command(flatten)]
     pub scale: ScaleArgs,
@@ -110,7 +124,7 @@ pub struct SettingArgs {
     #[arg(long, value_name = "SETTING[:ITEM]")]
     pub unset: Vec<String>,
     /// Remove all settings that the flags and coracle.toml do not specify, except for the number of pods, access
-    /// control and the location of data.
+    /// control, a job's sandbox and network restrictions, and the location of data.
     #[arg(long)]
     pub replace: bool,
     /// Arguments to pass to the application.
@@ -159,6 +173,8 @@ impl SettingArgs {
         let shared_volume = self.shared_volume.then(|| true.to_string());
         let spa = self.spa.then(|| true.to_string());
         let run_overrides = self.run_overrides.then(|| true.to_string());
+        let sandbox = self.sandbox.then(|| true.to_string());
+        let no_network = self.no_network.then(|| true.to_string());
         let release_command = self.release_command.as_ref().map_or(&[][..], |command| &command.0);
         let mut change = setting_values(&[
             ("type", self.app_type.as_slice()),
@@ -171,6 +187,10 @@ impl SettingArgs {
             ("args", &self.arguments),
             ("releaseCommand", release_command),
             ("runOverrides", run_overrides.as_slice()),
+            ("timeLimit", self.time_limit.as_slice()),
+            ("sandbox", sandbox.as_slice()),
+            ("noNetwork", no_network.as_slice()),
+            ("allowedHosts", &self.allowed_hosts),
             ("eachNode", &self.each_node),
             ("devices", &self.devices),
             ("requestsPerInstance", self.requests_per_instance.as_slice()),

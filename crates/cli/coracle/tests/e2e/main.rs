@@ -54,6 +54,7 @@ mod host_functions;
 #[cfg(target_os = "linux")]
 mod inflation;
 mod install;
+mod job_network;
 mod k3s;
 mod key_rotation;
 mod kubernetes;
