@@ -46,7 +46,7 @@ test("a namespace-scoped user deploys by drag and drop, and new code retains the
   await expect(dialog.getByRole("button", { name: "Deploy" })).toBeDisabled();
   await consent.click();
   await dialog.getByText("Port, scaling").click();
-  await dialog.getByRole("textbox", { name: "Hosts" }).fill(host);
+  await dialog.getByRole("textbox", { name: /^Hosts/ }).fill(host);
   await dialog.getByRole("textbox", { name: "Replicas", exact: true }).fill("3");
   await dialog.getByRole("button", { name: "Deploy" }).click();
   await expect(dialog).toHaveCount(0);
@@ -155,7 +155,7 @@ test("shows a rejected setting at its field, then stops and starts a worker on e
   const dialog = await drop(page, "hello.wasm");
   await dialog.getByRole("combobox", { name: /^Type/ }).selectOption("Worker");
   await dialog.getByRole("textbox", { name: "Each node" }).fill("kubernetes.io/hostname=node-1");
-  const hosts = dialog.getByRole("textbox", { name: "Hosts" });
+  const hosts = dialog.getByRole("textbox", { name: /^Hosts/ });
   await hosts.fill(`${namespace}.localhost`);
   await dialog.getByRole("button", { name: "Deploy" }).click();
   await expect(hosts).toHaveAccessibleDescription(/a worker does not serve HTTP/);
@@ -181,7 +181,7 @@ test("shows a rejected setting at its field, then stops and starts a worker on e
   }
 });
 
-test("runs a job on request, and shows its App and Release as resources", async ({
+test("runs and cancels a job, lists its runs with their output, and shows its App and Release as resources", async ({
   page,
   open,
   cluster,
@@ -192,15 +192,35 @@ test("runs a job on request, and shows its App and Release as resources", async 
   await dialog.getByRole("combobox", { name: /^Type/ }).selectOption("Job");
   await dialog.getByText("Port, scaling").click();
   await dialog.getByRole("textbox", { name: "Schedules" }).fill("0 0 29 2 *");
+  const steps = ["echo:<b>out</b>", "err:oops", "write:/output/result.txt=42", "exit:3"];
+  await dialog.getByRole("textbox", { name: "Arguments" }).fill(steps.join("\n"));
   await confirm(page, "Deploy");
   await expect(page.getByRole("status", { name: "Status" })).toHaveText("Scheduled");
   await expect(page.getByRole("table", { name: "Schedules" })).toContainText("Never");
 
   await page.getByRole("button", { name: "Run now" }).click();
   await confirm(page, "Run");
-  await expect(page.getByRole("region", { name: "Status" })).toContainText("Succeeded");
+  const selected = page.getByRole("region", { name: /^Run task-/ });
+  await expect(selected).toContainText(/Failed.*Exit code3/s);
+  // Threat model: Runs
+  await expect(selected.getByRole("region", { name: "Standard output" })).toContainText("<b>out</b>");
+  await expect(selected.getByRole("region", { name: "Standard error" })).toContainText("oops");
+  const downloading = page.waitForEvent("download");
+  await selected.getByRole("button", { name: "Download result.txt" }).click();
+  const download = await downloading;
+  expect([download.suggestedFilename(), readFileSync(await download.path(), "utf8")]).toEqual(["result.txt", "42"]);
+  const failed = new URL(page.url()).searchParams.get("run");
+  await expect(page.getByRole("region", { name: "Needs attention" })).toContainText(`Run ${failed} failed`);
+  await expectAccessible(page);
 
-  await page.getByRole("link", { name: "App task" }).click();
+  const sleeping = (await cluster.run("run", "-n", namespace, "--app", "task", "--detach", "--", "sleep:60000")).trim();
+  const runs = page.getByRole("table", { name: "Runs" });
+  await runs.getByRole("link", { name: sleeping }).click();
+  await selected.getByRole("button", { name: "Cancel run" }).click();
+  await expect(selected).toContainText("Canceled");
+  await expect(runs.getByRole("row", { name: `${failed}` })).toContainText(/Failed.*Exited.*3/);
+
+  await page.getByRole("link", { name: "App task", exact: true }).click();
   await expect(page.getByRole("table", { name: "Conditions" })).toContainText("Released");
   await page.goto(`${cluster.origin}/ui/r/releases.apps.coracle.dev/${namespace}/task-1/yaml`);
   await expect(page.getByRole("textbox", { name: "YAML" })).toContainText("kind: Release");

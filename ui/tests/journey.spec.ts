@@ -35,7 +35,7 @@ test("sign in, deploy a module, break it, fix it, roll back, exec, delete", asyn
     await expect(dialog.getByRole("list", { name: "Capabilities" })).toContainText("Environment");
     await expect(dialog).toContainText(/No access to:.*network/);
     await dialog.getByLabel("Namespace").fill(namespace);
-    await dialog.getByRole("textbox", { name: "Hosts" }).fill(`${namespace}.localhost`);
+    await dialog.getByRole("textbox", { name: /^Hosts/ }).fill(`${namespace}.localhost`);
     await dialog.getByLabel("Environment").fill("HOSTNAME=the first version");
     await expectAccessible(page);
     await confirm(page, "Deploy");

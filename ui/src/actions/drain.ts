@@ -3,6 +3,7 @@ import type { Pod } from "kubernetes-types/core/v1";
 import { create, toApiError } from "../api/client";
 import { objectPath, PODS } from "../api/resources";
 import type { Stored } from "../api/types";
+import { isRunnerPod } from "../releases/types";
 
 /** Delay before retrying an eviction blocked by a PodDisruptionBudget. */
 const RETRY_MS = 2000;
@@ -13,9 +14,11 @@ export function isSkippedByDrain({ metadata }: Stored<Pod>): boolean {
   return isDaemon === true || metadata.annotations?.["kubernetes.io/config.mirror"] !== undefined;
 }
 
-/** Returns a warning if the evicted pod would not be recreated or would lose its emptyDir data. */
-export function evictionWarning({ metadata, spec, status }: Stored<Pod>): string | undefined {
+/** Returns a warning if the evicted pod would interrupt a run, not be recreated, or lose its emptyDir data. */
+export function evictionWarning(pod: Stored<Pod>): string | undefined {
+  const { metadata, spec, status } = pod;
   if (status?.phase === "Succeeded" || status?.phase === "Failed") return undefined;
+  if (isRunnerPod(pod)) return "May interrupt a run";
   if (!metadata.ownerReferences?.some(({ controller }) => controller)) return "Will not be recreated";
   return spec?.volumes?.some(({ emptyDir }) => emptyDir) ? "emptyDir data will be lost" : undefined;
 }

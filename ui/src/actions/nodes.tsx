@@ -76,7 +76,7 @@ export function DrainDialog({ object, onClose }: ActionProps) {
       )}
       {needsForce && (
         <Checkbox isSelected={accepted} onChange={setAccepted}>
-          Evict pods even if they have no controller or use emptyDir volumes
+          Evict pods even if they have no controller, use emptyDir volumes or host runs
         </Checkbox>
       )}
       <ErrorNotice error={action.error ?? pods.error} action="drain this node" />

@@ -12,8 +12,16 @@ export interface Polled<T> {
   error?: ApiError;
 }
 
-/** Requests `path` repeatedly while the tab is visible, and when `version` changes. Stops after a 403 or 404. */
-export function usePolled<T>(path: string | undefined, version?: string, intervalMs = REFRESH_MS): Polled<T> {
+/**
+ * Requests `path` repeatedly while the tab is visible, and when `version` changes. Stops after a 403 or 404, and once
+ * the response `isFinal`.
+ */
+export function usePolled<T>(
+  path: string | undefined,
+  version?: string,
+  intervalMs = REFRESH_MS,
+  isFinal?: (value: T) => boolean,
+): Polled<T> {
   const [state, setState] = useState<Polled<T>>({});
   // biome-ignore lint/correctness/useExhaustiveDependencies: a new version restarts polling
   useEffect(() => {
@@ -23,7 +31,11 @@ export function usePolled<T>(path: string | undefined, version?: string, interva
     const poll = async (isFirst: boolean) => {
       try {
         const signal = AbortSignal.any([abort.signal, AbortSignal.timeout(TIMEOUT_MS)]);
-        if (isFirst || !document.hidden) setState({ value: await json<T>(path, { signal }) });
+        if (isFirst || !document.hidden) {
+          const value = await json<T>(path, { signal });
+          setState({ value });
+          if (isFinal?.(value)) return;
+        }
       } catch (thrown) {
         if (abort.signal.aborted) return;
         const error = toApiError(thrown);

@@ -1,4 +1,4 @@
-/** The application page: problems, addresses, releases, settings, traffic, modules and pods. */
+/** The application page: problems, addresses, runs, releases, settings, traffic, modules and pods. */
 import "./applications.css";
 import { PackageOpen } from "lucide-react";
 import { memo } from "react";
@@ -16,6 +16,7 @@ import { type App, appPath, lastChange } from "../releases/api";
 import { LogsCard, PreviewNotice, ReleaseNotice, ReleasesCard, SettingsCard, Warnings } from "../releases/cards";
 import { HostsCard, SchedulesCard, StatusCard } from "../releases/status";
 import { isApp } from "../releases/types";
+import { Runs } from "../runs/Runs";
 import { useStore } from "../store";
 import { justDeployed } from "../wasm/DropTarget";
 import { Modules } from "../wasm/Modules";
@@ -64,7 +65,7 @@ export default function ApplicationPage({ params }: { params: { namespace: strin
       </Page>
     );
   }
-  const { object, workload, pods, routes, addresses, isWorkloadHidden } = application;
+  const { object, workload, pods, runners, routes, addresses, isWorkloadHidden } = application;
   // An App's own traffic requires no permission to read metrics, but covers only an hour.
   const hasAppCharts = isApp(object) && isLastHour;
   const state = applicationState(application);
@@ -95,6 +96,7 @@ export default function ApplicationPage({ params }: { params: { namespace: strin
         {app && <StatusCard status={app.status} />}
         {app && <SettingsCard app={app} />}
       </div>
+      {app?.status.type === "Job" && <Runs app={app} />}
       {app?.status.hosts && <AppTraffic path={appPath(app)} hasCharts={hasAppCharts} />}
       {routes.length > 0 && !hasAppCharts && <RouteCharts application={application} />}
       {app && <HostsCard status={app.status} />}
@@ -102,6 +104,7 @@ export default function ApplicationPage({ params }: { params: { namespace: strin
       {app && <ReleasesCard app={app} />}
       {workload && workloadKind(application) === "DaemonSet" && <Rollout daemonSet={workload} />}
       <Pods pods={pods} />
+      <Pods title="Runner pods" pods={runners} />
       {app && <LogsCard app={app} />}
       {!isWorkloadHidden && <PodCharts application={application} metrics={metrics} />}
       <Modules pods={pods} />
@@ -150,7 +153,7 @@ function Details({ application, state }: { application: Application; state: Appl
     <Card title="Details">
       <DescriptionList
         entries={[
-          ["Pods", `${state.ready} of ${state.desired} ready`],
+          ["Pods", app?.status?.type !== "Job" && `${state.ready} of ${state.desired} ready`],
           ["Image", images.length > 0 ? images : app?.spec?.image],
           ["Schedule", workload?.spec.schedule],
           ["Age", <Age key="age" time={(app ?? workload ?? pods[0])?.metadata.creationTimestamp} />],

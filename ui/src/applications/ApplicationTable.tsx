@@ -69,6 +69,7 @@ export function ApplicationTable({ applications, metrics, showNamespace }: Props
                 object={application.object}
                 addresses={application.addresses}
                 state={state}
+                isJob={application.app?.status?.type === "Job"}
                 expiresAt={application.app?.spec?.expiresAt}
                 showNamespace={showNamespace}
               />
@@ -87,11 +88,13 @@ const SummaryCells = memo(
   function SummaryCells(
     props: Pick<Application, "object" | "addresses"> & {
       state: ApplicationState;
+      /** A job has no replicas to count. */
+      isJob: boolean;
       expiresAt?: string;
       showNamespace: boolean;
     },
   ) {
-    const { object, addresses, state, expiresAt, showNamespace } = props;
+    const { object, addresses, state, isJob, expiresAt, showNamespace } = props;
     const extraCount = addresses.filter(({ url }) => url).length - 1;
     return (
       <>
@@ -112,7 +115,7 @@ const SummaryCells = memo(
         <td>
           <Status tone={state.tone}>{state.label}</Status>
         </td>
-        <td>{`${state.ready}/${state.desired}`}</td>
+        <td>{isJob ? "–" : `${state.ready}/${state.desired}`}</td>
         <td>
           <div className="application-address">
             {addresses[0] && <AddressLink address={addresses[0]} />}

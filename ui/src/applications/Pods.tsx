@@ -4,21 +4,22 @@ import { objectRoute, PODS } from "../api/resources";
 import { Age, Card, SimpleTable, Status, type Tone } from "../components";
 import type { Pod } from "../diagnosis/objects";
 import { isPodReady } from "../diagnosis/workloads";
+import { isRunnerPod } from "../releases/types";
 import { useShowMore } from "./ShowMore";
 
 const PODS_STEP = 10;
 const STARTING_STATES = /^(Pending|Running|ContainerCreating|PodInitializing|Compiling)$/;
 
 /** Lists pods, with unready pods first. */
-export function Pods({ pods }: { pods: readonly Pod[] }) {
+export function Pods({ title = "Pods", pods }: { title?: string; pods: readonly Pod[] }) {
   const [visible, more] = useShowMore(
     [...pods.filter((pod) => !isPodReady(pod)), ...pods.filter(isPodReady)],
     PODS_STEP,
   );
   if (pods.length === 0) return null;
   return (
-    <Card title="Pods" flush>
-      <SimpleTable label="Pods" head={["Name", "Status", "Restarts", "Node", "Age", "Open"]}>
+    <Card title={title} flush>
+      <SimpleTable label={title} head={["Name", "Status", "Restarts", "Node", "Age", "Open"]}>
         {visible.map((pod) => {
           const { metadata, spec, status } = pod;
           const [tone, state] = podState(pod);
@@ -37,7 +38,7 @@ export function Pods({ pods }: { pods: readonly Pod[] }) {
               </td>
               <td className="pod-links">
                 <Link href={objectRoute(PODS, metadata, "logs")}>Logs</Link>
-                <Link href={objectRoute(PODS, metadata, "terminal")}>Terminal</Link>
+                {!isRunnerPod(pod) && <Link href={objectRoute(PODS, metadata, "terminal")}>Terminal</Link>}
               </td>
             </tr>
           );

@@ -155,11 +155,14 @@ test("used node capacity is the greater of requests and usage", () => {
   ]);
 });
 
+const FAILED_RUN = { job: "web-b", result: "Failed" };
 const ownedByApp = {
   ownerReferences: [{ apiVersion: "apps.coracle.dev/v1alpha1", kind: "App", name: "web", controller: true }],
 };
 const released = { metadata: { labels: { "apps.coracle.dev/release": "1" } }, spec: podSpec() };
 const app = (status: object, spec: object = {}) => object<AppObject>("web", { spec, status });
+const runner = (status: object, metadata: object = ownedByApp) =>
+  object<Pod>("web-x9z8w", { spec: podSpec(), status }, { ...metadata, labels: { "apps.coracle.dev/runner": "a" } });
 const unmet = (type: string, reason: string) => ({ conditions: [{ type, status: "False", reason, message: "why" }] });
 const summary = (inventory: Inventory) => {
   const { applications, problems } = runAnalysis(inventory);
@@ -170,15 +173,13 @@ const summary = (inventory: Inventory) => {
 test.each([
   ["listed", [app({ servingRelease: 1 })]],
   ["not listed", undefined],
-])("groups the objects of an App that is %s, without its trial and scheduled requests", (_, apps) => {
+])("groups the objects of an App that is %s, without its trial, scheduled requests and runners", (_, apps) => {
   const broken = (label: string) =>
     object<Pod>(label, { spec: podSpec(), status: BROKEN }, { labels: { [`apps.coracle.dev/${label}`]: "x" } });
   const inventory: Inventory = {
     apps,
     deployments: [object("web", { spec: { replicas: 1, template: released } }, ownedByApp)],
-    cronJobs: [object("web-1a", { spec: { jobTemplate: { spec: { template } } } }, ownedByApp)],
-    jobs: [object("web-1a-1", { spec: { template } }, ownedBy("CronJob", "web-1a"))],
-    pods: [replica(READY), broken("trial"), broken("schedule-of")],
+    pods: [replica(READY), broken("trial"), broken("schedule-of"), runner({ phase: "Running", ...READY })],
   };
   expect(summary(inventory)).toEqual(["App Running 1"]);
 });
@@ -193,6 +194,8 @@ test.each([
   [["App Idle 0"], app({ type: "Job", servingRelease: 1, ...unmet("Released", "InvalidSettings") })],
   [["App Scheduled 0"], app({ type: "Job", servingRelease: 1 }, { schedules: [{ cron: "@daily" }] })],
   [["App Running 0"], app({ type: "Job", servingRelease: 1, lastRun: { result: "Running" } })],
+  [["App Failing 0", "Run web-b failed"], app({ type: "Job", servingRelease: 1, lastRun: FAILED_RUN })],
+  [["App Idle 0"], app({ type: "Job", servingRelease: 1, lastRun: FAILED_RUN }, { sandbox: true })],
 ])("an App without a workload: %j", (expected, app) => {
   const services = [object<Service>("web", { spec: service.spec }, ownedByApp)];
   const inventory = { apps: [app], deployments: [], pods: [], services };
@@ -200,18 +203,24 @@ test.each([
   expect(firstApplication(inventory).services).toEqual(services);
 });
 
-test("diagnoses only the latest run of a job", () => {
-  const run = (job: string, creationTimestamp: string, status: object) =>
-    object<Pod>(job, { spec: podSpec(), status }, { ...ownedBy("Job", job), creationTimestamp });
+test("does not count the runner pods of a job or a module as replicas, nor their exits as failures", () => {
+  const exited = { phase: "Failed", containerStatuses: [{ name: "app", state: { terminated: { exitCode: 137 } } }] };
+  const warm = runner({ phase: "Running", ...READY });
   const inventory: Inventory = {
     apps: [app({ type: "Job", servingRelease: 1 })],
-    cronJobs: [
-      object("web-run", { spec: { suspend: true, jobTemplate: { spec: { template: released } } } }, ownedByApp),
-    ],
-    jobs: ["a", "b"].map((name) => object(name, { spec: { template: released } }, ownedByApp)),
-    pods: [run("a", "2030-01-02T00:00:00Z", { phase: "Succeeded" }), run("b", "2030-01-01T00:00:00Z", BROKEN)],
+    deployments: [],
+    pods: [warm, runner(exited), runner({ phase: "Running", ...READY }, {})],
   };
-  expect(summary(inventory)).toEqual(["App Idle 2"]);
+  expect(summary(inventory)).toEqual(["App Idle 0"]);
+  expect(firstApplication(inventory).runners).toEqual([warm]);
+});
+
+test("attributes a runner pod that cannot start to its App", () => {
+  const pods = [runner({ phase: "Pending", ...BROKEN })];
+  const { problems } = runAnalysis({ apps: [app({ type: "Job", servingRelease: 1 })], deployments: [], pods });
+  expect(problems).toMatchObject([
+    { title: "Invalid image name", object: { kind: "App", name: "web" }, field: "spec" },
+  ]);
 });
 
 test("describes an App by its status if the user cannot list its workload", () => {

@@ -26,8 +26,8 @@ import {
 } from "../diagnosis/objects";
 import { diagnoseGateway, diagnoseHttpRoute, diagnoseIngress, diagnoseService } from "../diagnosis/routes";
 import { diagnoseClaim } from "../diagnosis/volumes";
-import { diagnosePods, diagnoseWorkload } from "../diagnosis/workloads";
-import { type AppObject, controllingApp, isApp, isAuxiliaryPod, RELEASE_LABEL } from "../releases/types";
+import { diagnosePods, diagnoseWorkload, isPodFinished } from "../diagnosis/workloads";
+import { type AppObject, controllingApp, isApp, isAuxiliaryPod, isRunnerPod, RELEASE_LABEL } from "../releases/types";
 import { appAddresses, httpRouteTargets, ingressTargets, type RouteTarget, serviceAddresses } from "./addresses";
 import { type Application, applicationKey, desiredPods } from "./application";
 import { memoize } from "./memoize";
@@ -116,7 +116,7 @@ type Report = (findings: Finding[], affected: Iterable<Application>) => void;
 
 function diagnose(application: Application, context: Context): Finding[] {
   const { object, workload, pods, origin } = application;
-  if (!workload && isApp(object)) return diagnosePods(latestRun(pods), origin, context);
+  if (!workload && isApp(object)) return diagnoseRunners(application, context);
   if (!workload) return diagnosePods(pods, origin, context);
   // For a CronJob, diagnose only the latest Job.
   const run = (pod: Pod) => controllerOf(pod)?.name ?? "";
@@ -125,10 +125,12 @@ function diagnose(application: Application, context: Context): Finding[] {
   return diagnoseWorkload(workload, current, desiredPods(application), origin, context);
 }
 
-/** Returns the pod of a job's most recent run, if there is one. */
-function latestRun(pods: Pod[]): Pod[] {
-  const createdAt = (pod: Pod) => pod.metadata.creationTimestamp ?? "";
-  return pods.toSorted((a, b) => createdAt(a).localeCompare(createdAt(b))).slice(-1);
+/** Explains why the pods for an App's runs do not start. The App defines them, so the findings refer to it. */
+function diagnoseRunners({ object, runners }: Application, context: Context): Finding[] {
+  const pending = runners.filter((pod) => pod.status?.phase === "Pending");
+  if (!pending[0]) return [];
+  const findings = diagnosePods(pending, { object, path: "spec", spec: pending[0].spec }, context);
+  return findings.map((finding) => (finding.object === object ? { ...finding, field: "spec" } : finding));
 }
 
 function* group(inventory: Inventory): Steps<Application[]> {
@@ -141,6 +143,7 @@ function* group(inventory: Inventory): Steps<Application[]> {
       template,
       origin,
       pods: [],
+      runners: [],
       services: [],
       routes: [],
       addresses: [],
@@ -185,6 +188,11 @@ function* group(inventory: Inventory): Steps<Application[]> {
     if (isAuxiliaryPod(pod)) continue;
     const { owner, key } = ownerOf(pod);
     const known = byOwner.get(key);
+    if (isRunnerPod(pod)) {
+      // Those that run uploaded modules belong to no application.
+      if (isApp(owner) && !isPodFinished(pod)) findOrAddApp(owner).runners.push(pod);
+      continue;
+    }
     // Ignore terminating pods of a deleted workload.
     if (!known && pod.metadata.deletionTimestamp && owner.kind !== "Pod") continue;
     (known ?? add(owner, pod, { object: referenceTo("v1", "Pod", pod), path: "spec", spec: pod.spec })).pods.push(pod);
@@ -192,14 +200,13 @@ function* group(inventory: Inventory): Steps<Application[]> {
   return applications;
 }
 
-/** Describes an App with the first of its workloads that runs a release. */
+/** Describes an App with its Deployment or DaemonSet, if that runs a release. */
 function adopt(application: Application, workload: Workload, template: PodTemplate, origin: Application["origin"]) {
   const hasTemplate = application.template.spec.containers.length > 0;
-  if (hasTemplate || !template.metadata?.labels?.[RELEASE_LABEL]) return;
+  if (hasTemplate || origin.object.kind.endsWith("Job") || !template.metadata?.labels?.[RELEASE_LABEL]) return;
   application.template = template;
   application.origin = origin;
-  // No single CronJob or Job has the state of a job.
-  if (!origin.object.kind.endsWith("Job")) application.workload = workload;
+  application.workload = workload;
 }
 
 /** Finds a pod's owner. Deployment names are derived from ReplicaSet names, which avoids watching ReplicaSets. */

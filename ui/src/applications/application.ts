@@ -32,6 +32,8 @@ export interface Application {
   /** Where the pod template is defined. */
   origin: PodSpecOrigin;
   pods: Pod[];
+  /** The unfinished pods that host an App's runs. They are not among `pods`. */
+  runners: Pod[];
   services: Service[];
   /** The Ingresses and HTTPRoutes that route to the application. */
   routes: Reference[];
@@ -160,8 +162,8 @@ const POD_SUFFIXES: Record<string, RegExp> = {
 
 /** Matches an application's pods by name. The metrics history has only names and includes deleted pods. */
 export function podNameMatcher(application: Application): (name: string) => boolean {
-  const { object, pods } = application;
-  const present = new Set(pods.map((pod) => pod.metadata.name));
+  const { object, pods, runners } = application;
+  const present = new Set([...pods, ...runners].map((pod) => pod.metadata.name));
   const suffix = POD_SUFFIXES[workloadKind(application)];
   return (name) =>
     present.has(name) || (name.startsWith(object.name) && suffix?.test(name.slice(object.name.length)) === true);

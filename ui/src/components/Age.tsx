@@ -15,6 +15,15 @@ export function Age({ time }: { time: string | undefined }) {
   );
 }
 
+/** Shows a past time (RFC 3339), such as `2m ago`. */
+export function Ago({ time }: { time: string | undefined }) {
+  return (
+    <>
+      <Age time={time} /> ago
+    </>
+  );
+}
+
 /** Shows the time until a deadline (RFC 3339), such as `in 5h`, or the time since, such as `2m ago`. */
 export function Deadline({ time }: { time: string }) {
   const text = useSyncExternalStore(clock.subscribe, () => {

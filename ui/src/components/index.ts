@@ -9,4 +9,6 @@ export * from "./fields";
 export * from "./layout";
 export * from "./lazyComponent";
 export * from "./notices";
+export * from "./saveFile";
 export * from "./toast";
+export * from "./useThrottled";

@@ -1,4 +1,4 @@
-/** Diagnoses an App from the reason codes of its conditions. Its pods are diagnosed like any others. */
+/** Diagnoses an App from the reason codes of its conditions, and from its last run. Its pods are diagnosed like any others. */
 import { APPS, apiVersion } from "../api/resources";
 import type { AppObject } from "../releases/types";
 import { type Finding, referenceTo, toSentence } from "./finding";
@@ -13,7 +13,7 @@ const BLOCKERS: Record<string, Pick<Finding, "title" | "advice">> = {
 
 /** Returns an App's findings. A failed release is a problem only if no other release is serving. */
 export function diagnoseApp(app: AppObject): Finding[] {
-  const { conditions, release, servingRelease, hosts = [] } = app.status ?? {};
+  const { conditions, release, servingRelease, type, lastRun, hosts = [] } = app.status ?? {};
   const object = referenceTo(apiVersion(APPS), APPS.kind, app);
   const findings: Finding[] = [];
 
@@ -31,6 +31,18 @@ export function diagnoseApp(app: AppObject): Finding[] {
     });
   } else if (blocker && notReady?.reason !== failure?.reason) {
     findings.push({ severity: "error", ...blocker, cause: toSentence(notReady?.message ?? ""), object, field: "spec" });
+  }
+
+  // A sandbox runs the code of its clients, whose failures are no problem of the application.
+  if (type === "Job" && lastRun?.result === "Failed" && !app.spec?.sandbox) {
+    findings.push({
+      severity: "error",
+      title: `Run ${lastRun.job} failed`,
+      cause: toSentence(lastRun.message ?? "the last run of the job failed"),
+      advice: "Check the run's output, then fix the job or its input.",
+      object,
+      field: "spec",
+    });
   }
 
   for (const host of hosts) {

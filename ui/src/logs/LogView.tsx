@@ -5,7 +5,17 @@ import { Download, ScrollText } from "lucide-react";
 import { useEffect, useMemo, useState } from "react";
 import { useSearchParams } from "wouter";
 import type { Stored } from "../api/types";
-import { Button, EmptyState, ErrorNotice, Notice, SearchField, Select, Toggle, useAfterPaint } from "../components";
+import {
+  Button,
+  EmptyState,
+  ErrorNotice,
+  Notice,
+  SearchField,
+  Select,
+  saveFile,
+  Toggle,
+  useAfterPaint,
+} from "../components";
 import { podContainers } from "../objects/pod";
 import { useStore } from "../store";
 import { LogLines } from "./LogLines";
@@ -114,7 +124,5 @@ function emptyTitle(hasLines: boolean, hasSources: boolean, previous: boolean): 
 
 function download(name: string, lines: readonly LogLine[]): void {
   const texts = lines.map(({ time, source, text }) => `${time} ${source.pod}/${source.container} ${text}\n`);
-  const href = URL.createObjectURL(new Blob(texts, { type: "text/plain" }));
-  Object.assign(document.createElement("a"), { href, download: `${name}.log` }).click();
-  URL.revokeObjectURL(href);
+  saveFile(`${name}.log`, texts);
 }

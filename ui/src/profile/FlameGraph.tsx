@@ -2,7 +2,7 @@
 import { Download, ZoomOut } from "lucide-react";
 import { type KeyboardEvent, useMemo, useRef, useState } from "react";
 import { PERCENT, SECONDS } from "../charts/units";
-import { Button, SearchField } from "../components";
+import { Button, SearchField, saveFile } from "../components";
 import { type Frame, layOut, matches, matchingTime, neighbor, parseFolded } from "./flame";
 
 const ROW_PIXELS = 24;
@@ -35,7 +35,7 @@ export function FlameGraph({ folded, name }: { folded: string; name: string }) {
         <Button icon={ZoomOut} isDisabled={zoomed === root} onPress={() => setZoomed(root)}>
           Reset zoom
         </Button>
-        <Button icon={Download} aria-label="Download profile" onPress={() => download(name, folded)} />
+        <Button icon={Download} aria-label="Download profile" onPress={() => saveFile(`${name}.folded`, [folded])} />
         <span className="muted" role="status">
           {query && `Matches: ${share(matched)}`}
         </span>
@@ -73,10 +73,4 @@ export function FlameGraph({ folded, name }: { folded: string; name: string }) {
       </div>
     </>
   );
-}
-
-function download(name: string, folded: string): void {
-  const href = URL.createObjectURL(new Blob([folded], { type: "application/octet-stream" }));
-  Object.assign(document.createElement("a"), { href, download: `${name}.folded` }).click();
-  URL.revokeObjectURL(href);
 }

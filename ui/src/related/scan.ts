@@ -2,7 +2,7 @@
 import { filterListable } from "../api/access";
 import { type DiscoveredResource, refreshDiscovery } from "../api/discovery";
 import { watchSpec } from "../api/hooks";
-import type { Resource } from "../api/resources";
+import { type Resource, resourceId } from "../api/resources";
 import type { KubeObject } from "../api/types";
 import { listOnce } from "../api/watch";
 import type { GraphObject } from "./ownership";
@@ -25,6 +25,8 @@ export async function scan(
     (resource) =>
       resource.verbs.includes("delete") &&
       resource.kind !== "Event" &&
+      // A job can create hundreds per second, which the graph would have to watch.
+      resourceId(resource) !== "runs.apps.coracle.dev" &&
       (resource.namespaced || !namespace) &&
       only(resource),
   );

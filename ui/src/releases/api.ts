@@ -37,14 +37,6 @@ export interface Release {
   createdAt?: string;
 }
 
-/** A run of a job on request. */
-export interface RequestedRun {
-  name: string;
-  state: "Pending" | "Running" | "Succeeded" | "Failed";
-  reason?: string;
-  message?: string;
-}
-
 /** The latest change made from this tab. Views refresh when it is set, and show its warnings. */
 export const lastChange = new Store<{ path: string; count: number; warnings: string[] } | undefined>(undefined);
 

@@ -7,7 +7,18 @@ import { useAsync } from "../api/hooks";
 import { APPS } from "../api/resources";
 import { usePolled } from "../api/usePolled";
 import { applicationRoute } from "../applications/application";
-import { Age, Button, Card, Deadline, DescriptionList, ErrorNotice, Notice, SimpleTable, Status } from "../components";
+import {
+  Age,
+  Button,
+  Card,
+  Deadline,
+  DescriptionList,
+  ErrorNotice,
+  Notice,
+  SimpleTable,
+  Status,
+  useThrottled,
+} from "../components";
 import { toSentence } from "../diagnosis/finding";
 import { useStore } from "../store";
 import { chooseCode } from "../wasm/DropTarget";
@@ -19,6 +30,8 @@ import { FIELDS, fieldText, SETTINGS } from "./settings";
 import { type AppObject, PREVIEW_LABEL } from "./types";
 
 const LOG_LINES_PER_POD = 200;
+/** A job can finish many runs per second. They reload the logs at most this often. */
+const RUN_LOGS_REFRESH_MS = 5000;
 const EDITORS = { settings: SettingsDialog, secrets: SecretsDialog, password: PasswordDialog };
 const TONES = { Pending: "info", Serving: "ok", Retired: "neutral", Failed: "error", Superseded: "neutral" } as const;
 
@@ -141,7 +154,8 @@ export function SettingsCard({ app }: { app: App }) {
 export function LogsCard({ app }: { app: App }) {
   const [refreshes, setRefreshes] = useState(0);
   const { lastRun, restarts } = app.status;
-  const version = `${progress(app)} ${restarts} ${lastRun?.job} ${lastRun?.result} ${refreshes}`;
+  const run = useThrottled(`${lastRun?.job} ${lastRun?.result}`, RUN_LOGS_REFRESH_MS);
+  const version = `${progress(app)} ${restarts} ${run} ${refreshes}`;
   const { value, error, loading } = useAsync(version, async (signal) =>
     (await request(`${appPath(app)}/logs`, { query: { tailLines: LOG_LINES_PER_POD }, signal })).text(),
   );

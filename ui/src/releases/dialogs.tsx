@@ -5,8 +5,9 @@ import { type ActionProps, ConfirmDialog } from "../actions/ConfirmDialog";
 import { json, request } from "../api/client";
 import { useAsync } from "../api/hooks";
 import { Checkbox, ErrorNotice, Loading, Notice, Select, TextField } from "../components";
+import { type Run, runRoute, runsPath } from "../runs/run";
 import { justDeployed } from "../wasm/DropTarget";
-import { type App, type AppId, appPath, changeApp, type Release, type RequestedRun, releaseStarted } from "./api";
+import { type App, type AppId, appPath, changeApp, type Release, releaseStarted } from "./api";
 import { SettingsFields } from "./SettingsFields";
 import { fieldError, NO_EDITS, toParameters } from "./settings";
 
@@ -152,12 +153,13 @@ export function StartAppDialog({ object: { metadata }, onClose }: ActionProps) {
   );
 }
 
-/** Runs a job once. */
+/** Runs a job once, and shows that run. */
 export function RunAppDialog({ object: { metadata }, onClose }: ActionProps) {
+  const [, navigate] = useLocation();
   const run = async () => {
-    const { name, state, reason, message } = await json<RequestedRun>(`${appPath(metadata)}/runs`, { method: "POST" });
-    if (state === "Failed") throw new Error(`Run ${name} failed: ${message ?? reason ?? "unknown cause"}`);
-    return state === "Succeeded" ? `Run ${name} succeeded.` : `Started run ${name}.`;
+    const { name } = await json<Run>(runsPath(metadata), { method: "POST" });
+    navigate(runRoute(metadata, name));
+    return `Started run ${name}.`;
   };
   return (
     <ConfirmDialog verb="Run" name={metadata.name} run={run} onClose={onClose}>

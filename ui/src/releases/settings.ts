@@ -75,6 +75,15 @@ const TABLE = {
     label: "Input from the run role",
     choices: { "": "Only standard input", true: "Also arguments and variables" },
   },
+  sandbox: { label: "Sandbox", choices: { "": "Off", true: "Runs untrusted code" } },
+  timeLimit: { label: "Time limit of a run", placeholder: "e.g. 30s" },
+  noNetwork: { label: "Network of a job", choices: { "": "Default", true: "None" } },
+  allowedHosts: {
+    label: "Allowed hosts",
+    placeholder: "The only hosts that a job may reach",
+    parameter: "allowedHost",
+    shape: "List",
+  },
   schedules: {
     label: "Schedules",
     placeholder: "One per line, e.g. 0 3 * * * for a job, or 0 3 * * * /cleanup [public] for a service",

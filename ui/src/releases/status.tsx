@@ -1,11 +1,11 @@
 /** The parts of the application page that show an App's status. */
-import { Age, Card, DescriptionList, formatCount, SimpleTable, Status } from "../components";
+import { Ago, Card, DescriptionList, formatCount, SimpleTable, Status } from "../components";
 import type { Condition } from "../diagnosis/objects";
+import { RUN_TONES } from "../runs/run";
 import { scheduleText } from "./settings";
-import type { AppStatus, Crash, Run } from "./types";
+import type { AppStatus, Crash, RunSummary } from "./types";
 
 const NODE_STATES = ["updated", "pending", "offline", "deferred", "failed"] as const;
-const RUN_TONES = { Running: "info", Succeeded: "ok", Failed: "error" } as const;
 const RESTORE_PHASES = {
   Filling: { tone: "info", text: "Copying the data" },
   Switching: { tone: "info", text: "Switching to the restored volume" },
@@ -113,7 +113,7 @@ function CrashSummary({ crash: { time, pod, release, exitCode, reason, message }
   );
 }
 
-function RunResult({ run }: { run?: Run }) {
+function RunResult({ run }: { run?: RunSummary }) {
   if (!run) return <span className="muted">Never</span>;
   return (
     <>
@@ -123,15 +123,8 @@ function RunResult({ run }: { run?: Run }) {
           started <Ago time={run.startedAt} />
         </span>
       </div>
+      <div className="muted">{run.job}</div>
       {run.message && <div className="muted wrapped">{run.message}</div>}
-    </>
-  );
-}
-
-function Ago({ time }: { time?: string }) {
-  return (
-    <>
-      <Age time={time} /> ago
     </>
   );
 }

@@ -4,12 +4,13 @@ import type { Condition, StringMap } from "../diagnosis/objects";
 
 /** The label with the application's name, on all of its objects and pods. */
 export const APP_LABEL = "apps.coracle.dev/app";
-/** The label of pods and Jobs with the number of their release. Scheduled requests lack it. */
+/** The label of pods with the number of their release. Scheduled requests lack it. */
 export const RELEASE_LABEL = "apps.coracle.dev/release";
 /** The label of a preview, with the name of the application that it was copied from. */
 export const PREVIEW_LABEL = "apps.coracle.dev/preview-of";
 const TRIAL_LABEL = "apps.coracle.dev/trial";
 const SCHEDULE_LABEL = "apps.coracle.dev/schedule-of";
+const RUNNER_LABEL = "apps.coracle.dev/runner";
 
 /** An App, as the Kubernetes API returns it. It has no status until the controller has seen it. */
 export interface AppObject extends KubeObject {
@@ -27,6 +28,7 @@ export interface AppSpec {
   eachNode?: StringMap;
   schedules?: Schedule[];
   suspend?: boolean;
+  sandbox?: boolean;
   /** When the App is deleted (RFC 3339). */
   expiresAt?: string;
   [field: string]: string | number | boolean | string[] | StringMap | Schedule[] | undefined;
@@ -56,8 +58,8 @@ export interface AppStatus {
   hosts?: { name: string; urls?: string[]; secretName?: string; conditions: Condition[] }[];
   restarts: number;
   lastCrash?: Crash;
-  schedules?: (Schedule & { lastRun?: Run })[];
-  lastRun?: Run;
+  schedules?: (Schedule & { lastRun?: RunSummary })[];
+  lastRun?: RunSummary;
   secretNames?: string[];
   volumeClaim?: string;
   lastBackup?: string;
@@ -75,7 +77,8 @@ export interface Crash {
 }
 
 /** A run of a job, or a scheduled request. */
-export interface Run {
+export interface RunSummary {
+  /** The name of the run. */
   job: string;
   pod?: string;
   startedAt?: string;
@@ -91,6 +94,11 @@ export function isApp({ apiVersion, kind }: { apiVersion: string; kind: string }
 /** Returns the reference to the App that controls an object, if there is one. */
 export function controllingApp({ metadata }: KubeObject) {
   return metadata.ownerReferences?.find((owner) => owner.controller && isApp(owner));
+}
+
+/** Whether a pod hosts runs. It is not a replica, and it exits when it has been idle. */
+export function isRunnerPod({ metadata: { labels } }: KubeObject): boolean {
+  return labels !== undefined && RUNNER_LABEL in labels;
 }
 
 /** Whether a pod only tests a release or sends a scheduled request. The App's status reports its outcome. */
