@@ -34,7 +34,7 @@ impl Template {
         self.runtime_config.clone_from(&previous.runtime_config);
     }
 
-    /// Keeps a rollback from lifting the restrictions of `previous`: a sandbox remains one, and reaches no further hosts.
+    /// Keeps a rollback from lifting the restrictions of `previous`: a sandbox remains one, and no host is added.
     pub fn keep_restrictions(&mut self, previous: &Self) {
         let is_offline = self.restricts_network() && self.allowed_hosts.is_empty();
         if previous.restricts_network() && !is_offline {
