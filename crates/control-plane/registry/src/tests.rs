@@ -1,5 +1,7 @@
 //! Tests the registry as clients use it: chunked uploads, mounts, deletions and a full disk.
 
+mod collection;
+
 use std::collections::HashSet;
 use std::error::Error;
 use std::sync::Arc;
