@@ -4,7 +4,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use coracle_apps_types::names::{self, APP_LABEL, restore};
-use coracle_apps_types::{App, ConditionStatus, Release};
+use coracle_apps_types::{App, ConditionStatus, Release, Run};
 use coracle_client::{Informer, Informers, Object, ObjectKey};
 use coracle_host_ownership::index;
 use coracle_objects::device::is_device;
@@ -23,6 +23,8 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 
 /// The index of objects by the App that they belong to, as `NAMESPACE/NAME`.
 const BY_APP: &str = "app";
+/// The index of unfinished Runs by their App, with the same keys.
+const BY_APP_UNFINISHED: &str = "app-unfinished";
 /// The index of events by the UID of the object that they concern.
 const BY_SUBJECT: &str = "app-subject";
 /// The index of nodes with a usable gateway, in the two buckets below.
@@ -47,6 +49,7 @@ pub(crate) struct Caches {
     pub(crate) revisions: Informer<ControllerRevision>,
     pub(crate) cron_jobs: Informer<CronJob>,
     pub(crate) jobs: Informer<Job>,
+    pub(crate) runs: Informer<Run>,
     pub(crate) pods: Informer<Pod>,
     pub(crate) services: Informer<Service>,
     pub(crate) endpoint_slices: Informer<EndpointSlice>,
@@ -73,6 +76,7 @@ impl Caches {
             revisions: by_label(informers.get()),
             cron_jobs: by_label(informers.get()),
             jobs: by_label(informers.get()),
+            runs: informers.get(),
             pods: by_label(informers.get()),
             services: informers.get(),
             // An EndpointSlice has the labels of its Service.
@@ -95,6 +99,12 @@ impl Caches {
         caches
             .pod_rejections
             .add_index(BY_SUBJECT, |event| Vec::from_iter(event.involved_object.uid.clone()));
+        caches.runs.add_index(BY_APP_UNFINISHED, |run| {
+            if run.is_finished() {
+                return Vec::new();
+            }
+            Vec::from_iter(app_of_run(run).map(|key| key.to_string()))
+        });
         caches.ingresses.add_index(index::BY_HOST, index::keys);
         caches.nodes.add_index(BY_GATEWAY, |node| {
             let bucket = if is_device(node) { DEVICE } else { ORDINARY };
@@ -131,6 +141,11 @@ impl Caches {
         self.pod_rejections.by_index(BY_SUBJECT, object::uid(owner))
     }
 
+    /// The unfinished Runs of the Apps with this name.
+    pub(crate) fn unfinished_runs(&self, app: &ObjectKey) -> Vec<Arc<Run>> {
+        self.runs.by_index(BY_APP_UNFINISHED, &app.to_string())
+    }
+
     /// The Apps that lack one of their hosts.
     pub(crate) fn conflicted_apps(&self) -> Vec<Arc<App>> {
         self.apps.by_index(BY_INTEREST, CONFLICTED)
@@ -161,6 +176,12 @@ pub(crate) fn of_app<K: Object>(informer: &Informer<K>, app: &ObjectKey) -> Vec<
 pub(crate) fn app_of<K: Object>(object: &K) -> Option<ObjectKey> {
     let metadata = object.meta();
     Some(ObjectKey::new(metadata.namespace.as_deref()?, object::label(metadata, APP_LABEL)?))
+}
+
+/// The App of a Run, unless it runs a module.
+pub(crate) fn app_of_run(run: &Run) -> Option<ObjectKey> {
+    let app = run.spec.app.as_deref()?;
+    Some(ObjectKey::new(run.metadata.namespace.as_deref()?, app))
 }
 
 /// The key of the object that an event concerns. An App's Ingress and DaemonSet have the App's name.

@@ -1,11 +1,11 @@
 //! Watches everything that an App depends on, and builds the snapshots for `plan`.
 //!
-//! The controller remembers only timers and rejected writes. Both are rebuilt after a change of leader.
+//! The controller remembers only timers, rejected writes and the latest runs. All are rebuilt after a change of leader.
 
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 
-use coracle_apps_types::{App, GROUP, History, Phase, Release, Strategy, names};
+use coracle_apps_types::{App, GROUP, History, Phase, Release, Run, RunObstacle, Strategy, names};
 use coracle_client::driver::{Controller, Driver, PlanOutcome, Queue, SnapshotError};
 use coracle_client::{Api, Delta, Informer, Informers, Object, ObjectKey};
 use coracle_host_ownership::index::ClaimIndex;
@@ -27,6 +27,7 @@ use parking_lot::Mutex;
 use crate::caches::{self, Caches, of_app};
 use crate::inputs;
 use crate::plan::{self, Capacity, Decision, NodeUsage, Original, Rejection, Routing, Snapshot, Timer};
+use crate::run_events::{self, LatestRuns};
 
 /// The rejected writes that are remembered for one App. Older ones are forgotten.
 const REJECTIONS_MAX: usize = 32;
@@ -38,6 +39,7 @@ pub(crate) struct Apps {
     /// The result of [`Caches::gateway`], which reads all gateways.
     gateway: Arc<Mutex<Option<GatewayNode>>>,
     route_claims: RouteClaims,
+    latest_runs: LatestRuns,
     timers: Mutex<HashMap<ObjectKey, Timer>>,
     rejections: Mutex<HashMap<ObjectKey, Vec<Rejection>>>,
 }
@@ -75,16 +77,18 @@ pub(crate) fn driver(
 ) -> Driver<Apps> {
     let caches = Caches::new(informers);
     let gateway = Arc::new(Mutex::new(None));
+    let latest_runs = LatestRuns::default();
     let controller = Apps {
         client: client.clone(),
         caches: caches.clone(),
         clock: clock.clone(),
         gateway: Arc::clone(&gateway),
         route_claims,
+        latest_runs: latest_runs.clone(),
         timers: Mutex::default(),
         rejections: Mutex::default(),
     };
-    let [for_ingresses, for_classes, for_certificates, for_claims, for_nodes, for_rejections, for_volumes] =
+    let [for_ingresses, for_classes, for_certificates, for_claims, for_nodes, for_volumes] =
         std::array::from_fn(|_| caches.clone());
     let for_apps = caches.clone();
     Driver::new(client.clone(), controller)
@@ -101,19 +105,18 @@ pub(crate) fn driver(
         .watch(&caches.revisions, enqueue_labeled)
         .watch(&caches.cron_jobs, enqueue_labeled)
         .watch(&caches.jobs, enqueue_labeled)
+        .watch(&caches.runs, move |change, queue| run_events::on_run(&latest_runs, change, queue))
         .watch(&caches.pods, enqueue_labeled)
         .watch(&caches.services, enqueue_same_name)
         .watch(&caches.endpoint_slices, enqueue_labeled)
         .watch(&caches.ingresses, move |change, queue| on_ingress(&for_ingresses, change, queue))
         .watch(&caches.classes, move |_, queue| enqueue_all(for_classes.apps.list(), queue))
-        .watch(&caches.events, |change, queue| {
-            caches::app_of_event(change.object()).into_iter().for_each(|key| queue.add(key))
-        })
+        .watch(&caches.events, enqueue_subject)
         .watch(&caches.claims, move |change, queue| {
             enqueue_labeled(change, queue);
             enqueue_users(&for_claims, change, queue);
         })
-        .watch(&caches.pod_rejections, move |change, queue| on_pod_rejection(&for_rejections, change, queue))
+        .watch(&caches.pod_rejections, enqueue_subject)
         .watch(&caches.volumes, move |change, queue| on_volume(&for_volumes, change, queue))
         .watch(&caches.nodes, move |change, queue| on_node(&for_nodes, &gateway, change, queue))
 }
@@ -125,6 +128,10 @@ fn enqueue_same_name<K: Object>(change: &Delta<K>, queue: &Queue<ObjectKey>) {
 fn enqueue_labeled<K: Object>(change: &Delta<K>, queue: &Queue<ObjectKey>) {
     let versions = change.old().into_iter().chain([change.object()]);
     versions.filter_map(|object| caches::app_of(&**object)).for_each(|key| queue.add(key));
+}
+
+fn enqueue_subject(change: &Delta<Event>, queue: &Queue<ObjectKey>) {
+    caches::app_of_event(change.object()).into_iter().for_each(|key| queue.add(key));
 }
 
 fn enqueue_users<K: Object>(caches: &Caches, change: &Delta<K>, queue: &Queue<ObjectKey>) {
@@ -144,6 +151,9 @@ fn enqueue_previews(caches: &Caches, original: &ObjectKey, queue: &Queue<ObjectK
 
 /// Previews follow the settings of their original.
 fn on_app(caches: &Caches, change: &Delta<App>, queue: &Queue<ObjectKey>) {
+    if run_events::changes_only_last_run(change) {
+        return;
+    }
     enqueue_same_name(change, queue);
     if !matches!(change, Delta::Updated { old, new } if old.spec == new.spec) {
         enqueue_previews(caches, &ObjectKey::of(&**change.object()), queue);
@@ -175,12 +185,6 @@ fn on_ingress(caches: &Caches, change: &Delta<Ingress>, queue: &Queue<ObjectKey>
 
 fn is_from_user(ingress: &Ingress) -> bool {
     object::controller_of(&ingress.metadata).is_none_or(|owner| !owner.api_version.starts_with(GROUP))
-}
-
-fn on_pod_rejection(caches: &Caches, change: &Delta<Event>, queue: &Queue<ObjectKey>) {
-    let Some(subject) = caches::app_of_event(change.object()) else { return };
-    let of_job = caches.jobs.get_key(&subject).and_then(|job| caches::app_of(&*job));
-    queue.add(of_job.unwrap_or(subject));
 }
 
 /// A restore also waits for changes to the volume that it replaces, which has no label of the App.
@@ -232,15 +236,14 @@ impl Controller for Apps {
         let Some(app) = self.caches.apps.get_key(key) else {
             self.timers.lock().remove(key);
             self.rejections.lock().remove(key);
+            self.latest_runs.remove(key);
             return Ok(None);
         };
         let mut snapshot = self.read_caches(key, app);
-        let owners = snapshot
-            .daemon_set
-            .iter()
-            .map(|set| &set.metadata)
-            .chain(snapshot.jobs.iter().map(|job| &job.metadata));
-        snapshot.pod_rejections = owners.flat_map(|owner| self.caches.pod_rejections(owner)).collect();
+        snapshot.runs = self.read_runs(key, &snapshot).await?;
+        if let Some(set) = &snapshot.daemon_set {
+            snapshot.pod_rejections = self.caches.pod_rejections(&set.metadata);
+        }
         snapshot.lacks_nodes = snapshot.history.latest().is_some_and(|latest| self.lacks_nodes(latest));
         if plan::needs_release(&snapshot.app, &snapshot.history) {
             snapshot.inputs = Some(inputs::read(&self.client, &snapshot.app, &snapshot.history).await?);
@@ -314,6 +317,7 @@ impl Apps {
             revisions: of_app(&caches.revisions, key),
             cron_jobs: of_app(&caches.cron_jobs, key),
             jobs: of_app(&caches.jobs, key),
+            latest_run: self.latest_runs.get(key),
             pods: of_app(&caches.pods, key),
             service: caches.services.get_key(key),
             endpoint_slices: of_app(&caches.endpoint_slices, key),
@@ -328,6 +332,26 @@ impl Apps {
             app,
             ..Snapshot::default()
         }
+    }
+
+    /// Reads the unfinished Runs, and those that a plan looks up by name.
+    async fn read_runs(&self, key: &ObjectKey, snapshot: &Snapshot) -> Result<Vec<Arc<Run>>, SnapshotError> {
+        let named = plan::named_runs(snapshot);
+        let mut runs = self.caches.unfinished_runs(key);
+        runs.retain(|run| named.iter().all(|wanted| wanted.name != object::name(&run.metadata)));
+
+        for wanted in &named {
+            let name = wanted.name.as_str();
+            if let Some(run) = self.caches.runs.get(key.namespace(), name) {
+                runs.push(run);
+            } else if wanted.is_expected {
+                // The plan takes a missing Run for a deleted one, and the cache can lag behind that of its owner.
+                let found = Api::<Run>::namespaced(self.client.clone(), &key.namespace).get_opt(name).await;
+                let found = found.map_err(|error| SnapshotError::read(format!("Run {name}"), error))?;
+                runs.extend(found.map(Arc::new));
+            }
+        }
+        Ok(runs)
     }
 
     fn original(&self, preview: &ObjectKey) -> Option<Original> {
@@ -455,7 +479,10 @@ fn lacks_room(snapshot: &Snapshot) -> bool {
         object::pod_condition(pod, "PodScheduled").is_some_and(|condition| condition.status == "False")
     });
     let is_rejected = match release.status.phase {
-        Phase::ReleaseCommand => !snapshot.pod_rejections.is_empty(),
+        Phase::ReleaseCommand => snapshot.runs.iter().any(|run| {
+            run.spec.release == Some(release.spec.number)
+                && matches!(run.status.obstacle, Some(RunObstacle::Rejected | RunObstacle::Unschedulable))
+        }),
         _ => {
             let name = names::trial_pod(&release.spec.app, release.spec.number);
             snapshot.rejections.iter().any(|rejection| rejection.name == name)

@@ -1,6 +1,7 @@
 //! The App controller: releases each App, and deletes the uploaded images that are no longer used.
 //!
 //! - `controller` declares the watches and builds snapshots. `inputs` reads what a new release is made of.
+//! - `run_events` follows the Runs, of which an App can have very many.
 //! - `plan` decides what to write.
 //! - `expiry` deletes previews.
 //! - `collector` deletes images. It and `inputs` reach the cluster's registry through `registry`.
@@ -18,18 +19,17 @@ mod image_uses;
 mod inputs;
 mod plan;
 mod registry;
+mod run_events;
 
 use std::time::Duration;
 
-use coracle_apps_types::App;
-use coracle_apps_types::run::RunKind;
+use coracle_apps_types::{App, Run};
 use coracle_client::{Api, Informers};
 use coracle_host_ownership::index::ClaimIndex;
 use coracle_metrics::Registry;
 use coracle_util::backoff::Backoff;
 use coracle_util::clock::Clock;
 use futures::stream::BoxStream;
-use k8s_openapi::api::batch::v1::Job;
 use kube::api::ListParams;
 use tokio_util::sync::CancellationToken;
 
@@ -58,7 +58,7 @@ pub struct Config {
     pub clock: Clock,
 }
 
-/// Runs the controller until `stop` is canceled. It watches only Apps and runs until one exists, and nothing if the API
+/// Runs the controller until `stop` is canceled. It watches only Apps and Runs until one exists, and nothing if the API
 /// server does not serve Apps.
 pub async fn run(config: Config, stop: CancellationToken) {
     let Config { client, informers, route_claims, metrics, clock } = config;
@@ -85,16 +85,10 @@ async fn wait_until_used(client: &kube::Client, informers: &Informers) {
     }
     let mut apps = informers.get::<App>().subscribe();
     // The image of a run has to be collected, even if there is no App.
-    let mut jobs = informers.get::<Job>().subscribe();
-    loop {
-        tokio::select! {
-            Some(_) = apps.next() => return,
-            Some(change) = jobs.next() => {
-                if RunKind::of(&change.object().metadata).is_some() {
-                    return;
-                }
-            }
-            else => std::future::pending::<()>().await,
-        }
+    let mut runs = informers.get::<Run>().subscribe();
+    tokio::select! {
+        Some(_) = apps.next() => {}
+        Some(_) = runs.next() => {}
+        else => std::future::pending::<()>().await,
     }
 }

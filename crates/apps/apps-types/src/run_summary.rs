@@ -1,25 +1,27 @@
-//! The result of a Job, as an App's status reports it.
+//! The result of a Run, as an App's status reports it.
 
 use coracle_objects::object;
-use coracle_objects::pod::health::{self, FailureReason};
 use jiff::Timestamp;
-use k8s_openapi::api::batch::v1::{Job, JobCondition};
-use k8s_openapi::api::core::v1::Pod;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::is_default;
+use crate::{Run, RunKind, RunOutput, RunState, RunStatus, is_default};
+
+/// How many lines of output a message quotes. Earlier ones are omitted.
+const QUOTED_LINES_MAX: usize = 3;
+/// The characters of each quoted line. Longer lines are truncated.
+const LINE_CHARS_MAX: usize = 300;
 
 /// A run of a job, or a scheduled request.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default, rename_all = "camelCase")]
 pub struct RunSummary {
-    /// The name of the Job.
+    /// The name of the run.
     pub job: String,
     /// The name of its pod, once that exists.
     #[serde(skip_serializing_if = "is_default")]
     pub pod: Option<String>,
-    /// When it was started.
+    /// When it was requested.
     #[serde(skip_serializing_if = "is_default")]
     pub started_at: Option<Timestamp>,
     /// Running, Succeeded or Failed.
@@ -42,49 +44,86 @@ pub enum RunResult {
 }
 
 impl RunSummary {
-    /// Describes a Job. Pods of other Jobs are ignored.
+    /// Describes a run to all who can read its App. A private run therefore gets no message.
     #[must_use]
-    pub fn new(job: &Job, pods: &[&Pod]) -> Self {
-        let pod = pods.iter().find(|pod| object::is_controlled_by(&pod.metadata, object::uid(&job.metadata)));
-        let failure = pod.and_then(|pod| health::failure(pod));
-
-        let (result, message) = match (final_condition(job), failure) {
-            (Some(outcome), _) if outcome.type_ == "Complete" => (RunResult::Succeeded, None),
-            (Some(_), Some(failure)) => (RunResult::Failed, Some(failure.message)),
-            (Some(outcome), None) => (RunResult::Failed, outcome.message.clone()),
-            // The Job's status does not show that its pod will never start.
-            (None, Some(failure)) if never_starts(failure.reason) => {
-                (RunResult::Failed, Some(failure.message))
-            }
-            (None, _) => (RunResult::Running, None),
+    pub fn new(run: &Run) -> Self {
+        let status = &run.status;
+        let (result, message) = match status.state {
+            RunState::Succeeded => (RunResult::Succeeded, None),
+            RunState::Failed => (RunResult::Failed, Some(describe_failure(run))),
+            _ if status.obstacle.is_some() => (RunResult::Running, status.message.clone()),
+            _ => (RunResult::Running, None),
         };
         Self {
-            job: object::name(&job.metadata).to_owned(),
-            pod: pod.and_then(|pod| pod.metadata.name.clone()),
-            started_at: job.metadata.creation_timestamp.as_ref().map(|time| time.0),
+            job: object::name(&run.metadata).to_owned(),
+            pod: status.pod.clone(),
+            started_at: Some(run.spec.requested_at),
             result,
-            message,
+            message: if run.spec.private { None } else { message },
         }
     }
+}
 
-    /// Whether the Job controller has finished with a Job.
-    #[must_use]
-    pub fn is_finished(job: &Job) -> bool {
-        Self::new(job, &[]).result != RunResult::Running
+/// Quotes the output of a release command or a scheduled request. That of other runs can contain a client's input.
+fn describe_failure(run: &Run) -> String {
+    let cause = cause(&run.status);
+    let is_quoted = match run.spec.kind {
+        RunKind::ReleaseCommand => true,
+        RunKind::Job => run.spec.release.is_none(),
+        RunKind::Command | RunKind::Module => false,
+    };
+    let lines = if is_quoted { last_lines(&run.status.output) } else { Vec::new() };
+    if lines.is_empty() { cause } else { format!("{cause}: {}", lines.join("; ")) }
+}
+
+fn cause(status: &RunStatus) -> String {
+    let detail = status.message.as_deref().and_then(|message| message.lines().next()).map(quote);
+    match (status.exit_code, detail) {
+        (Some(code), Some(detail)) => format!("exit code {code} ({detail})"),
+        (Some(code), None) => format!("exit code {code}"),
+        (None, Some(detail)) => detail,
+        (None, None) => "no exit code".to_owned(),
     }
 }
 
-/// The condition that decides a Job's outcome. `FailureTarget` counts, because `Failed` waits for the pods of a lost node.
-#[must_use]
-pub fn final_condition(job: &Job) -> Option<&JobCondition> {
-    let is_final = |type_: &str| ["Complete", "Failed", "FailureTarget"].contains(&type_);
-    let mut conditions = job.status.as_ref()?.conditions.iter().flatten();
-    conditions.find(|condition| condition.status == "True" && is_final(&condition.type_))
+/// The end of the output that the Run itself holds. Standard error counts as following standard output.
+fn last_lines(output: &RunOutput) -> Vec<String> {
+    let stdout = String::from_utf8_lossy(&output.stdout.content.0);
+    let stderr = String::from_utf8_lossy(&output.stderr.content.0);
+    let all = stdout.lines().chain(stderr.lines()).filter(|line| !line.trim().is_empty());
+
+    let mut lines: Vec<String> = all.rev().take(QUOTED_LINES_MAX).map(quote).collect();
+    lines.reverse();
+    lines
 }
 
-/// Whether a pod with this failure waits for a change that only a user can make.
-#[must_use]
-pub fn never_starts(reason: FailureReason) -> bool {
-    use FailureReason::{InvalidConfiguration, InvalidImage, StartFailed, VolumeMissing};
-    matches!(reason, InvalidImage | InvalidConfiguration | StartFailed | VolumeMissing)
+fn quote(line: &str) -> String {
+    let characters = line.trim().chars().take(LINE_CHARS_MAX);
+    characters.map(|character| if character.is_control() { ' ' } else { character }).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    // Threat model: Runs
+    #[test]
+    fn message_quotes_no_output_that_a_client_has_caused() {
+        for (kind, release, private, expected) in [
+            (RunKind::ReleaseCommand, Some(1), false, Some("exit code 4: b; c; d e")),
+            (RunKind::Job, None, false, Some("exit code 4: b; c; d e")),
+            (RunKind::Job, Some(1), false, Some("exit code 4")),
+            (RunKind::Job, Some(1), true, None),
+        ] {
+            let mut run = Run::default();
+            run.spec.kind = kind;
+            run.spec.release = release;
+            run.spec.private = private;
+            run.status.state = RunState::Failed;
+            run.status.exit_code = Some(4);
+            run.status.output.stdout.content.0 = b"a\nb\n\nc\n".to_vec();
+            run.status.output.stderr.content.0 = b"d\te\n".to_vec();
+            assert_eq!(RunSummary::new(&run).message.as_deref(), expected, "{kind:?}");
+        }
+    }
 }

@@ -127,7 +127,7 @@ pub struct AppStatus {
     /// The result of each schedule.
     #[serde(skip_serializing_if = "is_default")]
     pub schedules: Vec<ScheduleStatus>,
-    /// The most recent run of a job, scheduled or requested.
+    /// The most recent run of a job, scheduled or requested. The runs of a sandbox are omitted.
     #[serde(skip_serializing_if = "is_default")]
     pub last_run: Option<RunSummary>,
     /// The names of the variables from `coracle app secret set`.

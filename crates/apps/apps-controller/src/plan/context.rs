@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use coracle_apps_types::{App, AppType, Phase, Release, Strategy, names, pod};
+use coracle_apps_types::{App, AppType, Phase, Release, Run, Strategy, names, pod};
 use coracle_objects::action::TypedObject;
 use coracle_objects::autonomy::is_pod_away;
 use coracle_objects::object;
@@ -88,6 +88,22 @@ impl<'a> Context<'a> {
         all.filter(move |pod| pod::belongs_to(&pod.metadata, app))
     }
 
+    /// Whether a Run is one of this App, rather than of an earlier one with the same name.
+    pub(super) fn has_run(&self, run: &Run) -> bool {
+        run.spec.app_uid.as_deref() == Some(object::uid(&self.app.metadata))
+    }
+
+    /// The App's Runs that have not finished.
+    pub(super) fn unfinished_runs(&self) -> impl Iterator<Item = &'a Run> {
+        let all = self.snapshot.runs.iter().map(Arc::as_ref);
+        all.filter(|run| !run.is_finished() && self.has_run(run))
+    }
+
+    /// The Run with this name, regardless of its owner.
+    pub(super) fn run(&self, name: &str) -> Option<&'a Run> {
+        self.snapshot.runs.iter().map(Arc::as_ref).find(|run| object::name(&run.metadata) == name)
+    }
+
     /// The pods of the App's Deployment or DaemonSet, including those that have finished or are terminating.
     pub(super) fn replicas(&self) -> impl Iterator<Item = &'a Pod> + use<'a> {
         self.pods().filter(|pod| object::label(&pod.metadata, names::REPLICA_LABEL).is_some())
@@ -143,7 +159,7 @@ impl<'a> Context<'a> {
         self.app.spec.suspend || is_replaced || self.volume_rivals(release).iter().any(is_independent)
     }
 
-    /// Why admission has rejected a pod of a DaemonSet or a Job, unless one was created since.
+    /// Why admission has rejected a pod of a DaemonSet, unless one was created since.
     pub(super) fn pod_rejection(&self, owner: &impl TypedObject) -> Option<&'a str> {
         let uid = object::uid(owner.metadata());
         let events = self

@@ -3,8 +3,9 @@
 //! - `releases` creates a Release for the spec, and deletes old ones.
 //! - `progress` moves the latest Release from one phase to the next. It uses `release_command`, `trial`, `rollout` and
 //!   `capacity`.
-//! - `storage`, `restore`, `routes`, `workloads`, `trial` and `jobs` derive the other objects from the spec and from the
-//!   phases that are already stored. `pods` builds their pod templates.
+//! - `storage`, `restore`, `routes`, `workloads`, `trial` and `schedules` derive the other objects from the spec and from
+//!   the phases that are already stored. `pods` builds their pod templates.
+//! - `jobs` executes the Jobs of schedules as Runs. `runs` stops the Runs that are in a release's way.
 //! - `access` and `preview_routes` decide who may reach a service.
 //! - `status` reports the result.
 //!
@@ -14,7 +15,8 @@
 //!   where the previous one stopped.
 //! - A Deployment gets pods only from a release that has passed its trial.
 //! - An object is updated or deleted only if the App controls it, by UID. The exceptions are the claim and the record
-//!   of its access control, which outlive the App and are recognized by their label.
+//!   of its access control, which outlive the App and are recognized by their label, and Jobs and Runs, which can belong
+//!   to it through a CronJob.
 //! - An Ingress is created with all of its access control.
 
 mod access;
@@ -31,6 +33,8 @@ mod releases;
 mod restore;
 mod rollout;
 mod routes;
+mod runs;
+mod schedules;
 mod snapshot;
 mod status;
 mod storage;
@@ -50,6 +54,7 @@ pub use self::hosts::certificate_secret;
 pub(crate) use self::hosts::{candidate_hosts, issuer};
 use self::progress::Progress;
 pub(crate) use self::releases::{needs_release, reusable_release};
+pub(crate) use self::runs::{is_scheduled, named_runs};
 pub(crate) use self::snapshot::{
     Capacity, Inputs, NodeUsage, Original, Problem, Rejection, Routing, SecretData, Snapshot, Timer,
 };
@@ -91,10 +96,12 @@ pub(crate) fn plan(snapshot: &Snapshot, now: Timestamp) -> Decision {
     routes::sync(&context, &mut changes);
     access::sync_record(&context, &mut changes);
     workloads::sync(&context, &mut changes);
-    jobs::sync(&context, &mut changes);
+    schedules::sync(&context, &mut changes);
     release_command::sync(&context, &mut changes);
     let prefetch = trial::sync(&context, &mut changes);
     let mut plan = Plan::default();
+    jobs::sync(&context, &mut changes, &mut plan);
+    runs::sync(&context, &mut changes, &mut plan);
     releases::retire_and_prune(&context, &mut changes, &mut plan);
 
     let mut timer = None;

@@ -30,10 +30,10 @@ const PATIENCE: Duration = Duration::from_secs(1800);
 /// How long it waits for something that will not happen automatically, in case the report is outdated.
 pub(super) const STUCK_PATIENCE: Duration = Duration::from_secs(10);
 /// How long it waits for a registry. A kubelet retries a pull after 10 seconds, and again after 20 more.
-const REGISTRY_PATIENCE: Duration = Duration::from_secs(60);
+pub(super) const REGISTRY_PATIENCE: Duration = Duration::from_secs(60);
 /// The kinds without which a release cannot run. A rejected Ingress, for example, does not fail it.
-const ESSENTIAL_KINDS: [&str; 7] =
-    ["Deployment", "DaemonSet", "CronJob", "Job", "Service", "Pod", "PersistentVolumeClaim"];
+const ESSENTIAL_KINDS: [&str; 6] =
+    ["Deployment", "DaemonSet", "CronJob", "Service", "Pod", "PersistentVolumeClaim"];
 
 /// What became of the latest release.
 pub(super) enum Progress {
@@ -135,7 +135,7 @@ fn decide(
     release: &Release,
     prefetch: prefetch::Progress,
 ) -> Verdict {
-    // The result is recorded in any case, because the command would run again after its Job has expired.
+    // The result is recorded in any case, because the command's Run expires.
     if release_command::has_finished(context, release) {
         return release_command::judge(context, release);
     }

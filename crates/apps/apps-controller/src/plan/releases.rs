@@ -149,7 +149,9 @@ fn describe(template: &Template, image: &str, history: &History) -> String {
 /// Records that earlier releases were replaced, and deletes those beyond the retention limits with their Secrets.
 pub(super) fn retire_and_prune(context: &Context<'_>, changes: &mut Changes<'_>, plan: &mut Plan) {
     let history = &context.snapshot.history;
-    let expired: BTreeSet<u32> = history.expired().map(|release| release.spec.number).collect();
+    let mut expired: BTreeSet<u32> = history.expired().map(|release| release.spec.number).collect();
+    // The next attempt of a run needs the Secrets of its release.
+    expired.retain(|number| context.unfinished_runs().all(|run| run.spec.release != Some(*number)));
     let serving = context.serving.map(|release| release.spec.number);
     for release in history.iter().skip(1) {
         if expired.contains(&release.spec.number) {

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use coracle_apps_types::{App, History, ImageTraits, Phase, Release};
+use coracle_apps_types::{App, History, ImageTraits, Phase, Release, Run};
 use coracle_host_ownership::index::ClaimIndex;
 use coracle_objects::gateway::nodes::GatewayNode;
 use jiff::Timestamp;
@@ -39,6 +39,10 @@ pub(crate) struct Snapshot {
     pub(crate) revisions: Vec<Arc<ControllerRevision>>,
     pub(crate) cron_jobs: Vec<Arc<CronJob>>,
     pub(crate) jobs: Vec<Arc<Job>>,
+    /// Its unfinished Runs, and those that [`named_runs`](super::named_runs) lists.
+    pub(crate) runs: Vec<Arc<Run>>,
+    /// The most recently requested run of a job that is not private. It may have expired.
+    pub(crate) latest_run: Option<Arc<Run>>,
     pub(crate) pods: Vec<Arc<Pod>>,
 
     pub(crate) service: Option<Arc<Service>>,
@@ -61,7 +65,7 @@ pub(crate) struct Snapshot {
     pub(crate) capacity: Option<Capacity>,
     /// The result of the last failed probe of the pod that the timer concerns.
     pub(crate) probe_failure: Option<String>,
-    /// The `FailedCreate` events of its DaemonSet and its Jobs.
+    /// The `FailedCreate` events of its DaemonSet.
     pub(crate) pod_rejections: Vec<Arc<Event>>,
     /// Whether the latest release has not started, and no node matches its `eachNode`.
     pub(crate) lacks_nodes: bool,

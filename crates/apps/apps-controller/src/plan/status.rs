@@ -21,7 +21,7 @@ use k8s_openapi::api::core::v1::Pod;
 use super::changes::Changes;
 use super::context::Context;
 use super::snapshot::Problem;
-use super::{jobs, progress, releases, restore, rollout, routes};
+use super::{progress, releases, restore, rollout, routes, runs, schedules};
 
 /// The nodes that are recorded as having logs. Earlier ones are forgotten.
 const LOG_NODES_MAX: usize = 16;
@@ -104,8 +104,8 @@ pub(super) fn compute(
         restarts: containers.fold(0, |sum, container| sum.saturating_add(container.restart_count)),
         last_crash: crashes(&replicas).chain(earlier.last_crash.clone()).max_by_key(|one| one.time),
         messaging: messaging(&replicas),
-        schedules: jobs::schedule_statuses(context),
-        last_run: jobs::last_run(context),
+        schedules: schedules::statuses(context),
+        last_run: runs::last_run(context),
         secret_names,
         last_backup: claim.and_then(|claim| object::annotation(&claim.metadata, LAST_BACKUP)?.parse().ok()),
         volume_claim,
@@ -168,7 +168,7 @@ fn available(context: &Context<'_>, changes: &Changes<'_>) -> State {
     };
     if release.app_type() == AppType::Job {
         let idle = || State::holds(reason::IDLE, "the job runs on request or on its schedules");
-        return jobs::first_obstacle(context).map_or_else(idle, State::failed);
+        return runs::first_obstacle(context).map_or_else(idle, State::failed);
     }
 
     // A pod that was evicted is replaced. One that a device has rolled back remains as the record of that.

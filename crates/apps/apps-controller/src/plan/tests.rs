@@ -1,11 +1,11 @@
 //! Table tests of `plan`, against a list of objects to which its writes are applied. No other controller runs.
 
 mod access;
+mod runs;
 
 use std::sync::Arc;
 
 use coracle_apps_types::names::{APP_LABEL, restore};
-use coracle_apps_types::run::KIND_LABEL;
 use coracle_apps_types::settings::{self, Change};
 use coracle_apps_types::{App, AppSpec, History, Phase, Release, Strategy, condition};
 use coracle_json::FromJson;
@@ -183,6 +183,7 @@ impl World {
             claims: self.all(),
             volumes: self.all(),
             jobs: self.all(),
+            runs: self.all(),
             pod_rejections: self.all(),
             lacks_nodes: app.spec.template.each_node.contains_key("absent"),
             rejections: self.rejections.clone(),
@@ -427,16 +428,6 @@ fn releases_take_turns_on_a_volume() {
 }
 
 #[test]
-fn command_yields_the_volume() {
-    let mut world = World::serving("volume=1Gi");
-    world.patch("Pod/web-1", running(false));
-    let owner = object::controller_reference(&world.app());
-    let job = json!({"metadata": {"labels": {KIND_LABEL: "command"}, "ownerReferences": [owner]}});
-    assert!(world.add("batch/v1", "Job/command", job).is_empty());
-    assert!(world.change("env=A=1").contains(&"delete Job/command".to_owned()));
-}
-
-#[test]
 fn unbound_claim_follows_the_size() {
     for (volume, expected) in [("", "1Gi"), ("bound", "2Gi")] {
         let mut world = World::new("volume=2Gi");
@@ -472,37 +463,6 @@ fn selector_without_nodes_stops_nothing() {
     let mut world = World::serving("");
     assert_eq!(world.change("eachNode=absent=a"), ["create Release/web-2"]);
     assert_eq!(world.release(2).status.reason.as_deref(), Some("Unschedulable"));
-}
-
-/// A job with one schedule, whose CronJob has started the Job `run`. Also returns the CronJob.
-fn scheduled_run() -> (World, String) {
-    let mut world = World::new("type=job&schedule=@daily");
-    let log = world.settle();
-    let created = log.iter().filter_map(|write| write.strip_prefix("create "));
-    let id = created.into_iter().find(|id| id.starts_with("CronJob/")).unwrap();
-    let mut job = world.get(id)["spec"]["jobTemplate"].clone();
-    let name = &world.get(id)["metadata"]["name"];
-    job["metadata"]["ownerReferences"] =
-        json!([{"apiVersion": "batch/v1", "kind": "CronJob", "name": name, "uid": id, "controller": true}]);
-    world.add("batch/v1", "Job/run", job);
-    (world, id.to_owned())
-}
-
-#[test]
-fn removed_schedule_finishes_its_run() {
-    let (mut world, cron_job) = scheduled_run();
-    world.patch("App/web", json!({"spec": {"schedules": []}}));
-    assert_eq!(world.get(&cron_job)["spec"]["suspend"], true);
-    let complete = json!({"status": {"conditions": [{"type": "Complete", "status": "True"}]}});
-    assert_eq!(world.patch("Job/run", complete), [format!("delete {cron_job}")]);
-}
-
-#[test]
-fn rejected_run_is_reported_and_yields_to_the_next_release() {
-    let (mut world, _) = scheduled_run();
-    world.add("v1", "Event/denied", json!({"involvedObject": {"uid": "Job/run"}, "message": "denied"}));
-    assert_eq!(world.ready_reason(), "Rejected");
-    assert!(world.change("env=A=1").contains(&"delete Job/run".to_owned()));
 }
 
 /// Each plan starts from the stored objects alone, so this also holds if the leader changes between any two.
@@ -560,29 +520,4 @@ fn only_the_rollback_itself_reuses_a_release() {
     assert_eq!(world.release(3).spec.description, "Roll back to release 1");
     world.change("env=B=1");
     assert_eq!(world.release(4).spec.description, "Change settings");
-}
-
-#[test]
-fn release_command_runs_once_after_the_old_pod_has_left_the_volume() {
-    const JOB: &str = "Job/web-release-2-11111111";
-    let finished = |outcome: &str| json!({"status": {"conditions": [{"type": outcome, "status": "True"}]}});
-    for (outcome, phase) in [("Complete", Phase::Trial), ("Failed", Phase::Failed)] {
-        let mut world = World::serving("volume=1Gi");
-        world.patch("Pod/web-1", running(false));
-        world.change("releaseCommand=migrate");
-        world.patch("Service/web", json!({"metadata": {"annotations": {ACTIVATION: "{}"}}}));
-        assert_eq!(world.release(2).status.phase, Phase::Stopping);
-        assert_eq!(world.position(JOB), None);
-
-        assert_eq!(world.remove("Pod/web-1"), [format!("create {JOB}")]);
-        assert_eq!(
-            world.get(JOB)["spec"]["template"]["spec"]["containers"][0]["command"],
-            json!(["migrate"])
-        );
-        world.wait(3600);
-        assert_eq!(world.position(TRIAL_2), None);
-
-        assert!(!world.patch(JOB, finished(outcome)).contains(&format!("create {JOB}")));
-        assert_eq!(world.release(2).status.phase, phase);
-    }
 }

@@ -20,7 +20,7 @@ use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use super::changes::{Changes, set_annotation};
 use super::context::Context;
 use super::trial::WORKER_OBSERVATION;
-use super::{jobs, pods};
+use super::{pods, runs};
 
 /// Annotation of a Deployment whose pods are stopped for a release or a suspension: the number to return to.
 const STOPPED_REPLICAS: &str = "apps.coracle.dev/stopped-replicas";
@@ -68,7 +68,7 @@ pub(super) fn sync(context: &Context<'_>, changes: &mut Changes<'_>) {
 
 /// Whether the previous release has stopped as many pods as the strategy requires, and will start no others.
 pub(super) fn has_made_room(context: &Context<'_>, strategy: Strategy) -> bool {
-    if strategy == Strategy::Recreate && (context.daemon_set().is_some() || jobs::may_run(context)) {
+    if strategy == Strategy::Recreate && (context.daemon_set().is_some() || runs::may_run(context)) {
         return false;
     }
     let Some(deployment) = context.deployment() else { return true };
