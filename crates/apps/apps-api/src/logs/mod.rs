@@ -19,7 +19,7 @@ use std::sync::Arc;
 use axum::body::Body;
 use bytes::Bytes;
 use coracle_api::status::Status;
-use coracle_apps_types::App;
+use coracle_apps_types::{App, runner};
 use coracle_client::{ObjectKey, await_condition, watch_objects};
 use coracle_objects::object;
 use coracle_objects::well_known::RETAIN_LOGS_AS;
@@ -98,11 +98,7 @@ pub(crate) async fn open(caller: &Caller, app: App, request: &LogRequest) -> Res
     let id = AppId::of(&app);
     let sources = Arc::new(Sources::new(caller, &id, object::uid(&app.metadata)));
     sources.authorize(request.pod.as_deref()).await?;
-    let mut pods = sources.privileged.list::<Pod>(Some(&id.namespace), &id.selector()).await?;
-    // An attached run has no log, and must not displace a pod that has one.
-    pods.retain(|pod| {
-        !pod.spec.iter().flat_map(|spec| &spec.containers).any(|one| one.stdin_once == Some(true))
-    });
+    let pods = sources.privileged.list::<Pod>(Some(&id.namespace), &id.selector()).await?;
     let nodes = app.status.log_nodes;
 
     let (output, mut lines) = mpsc::channel(BUFFERED_LINES);
@@ -270,8 +266,10 @@ impl Session {
         let name = object::name(&pod.metadata);
         let is_own = object::annotation(&pod.metadata, RETAIN_LOGS_AS) == Some(&self.sources.group);
         let is_wanted = self.request.pod.as_deref().is_none_or(|wanted| wanted == name);
+        // The output of commands is not logged, so their pods must not displace others.
+        let has_log = object::label(&pod.metadata, runner::KIND_LABEL) != Some("command");
         let node = pod.spec.as_ref()?.node_name.clone()?;
-        (is_own && is_wanted).then(|| (name.to_owned(), node))
+        (is_own && is_wanted && has_log).then(|| (name.to_owned(), node))
     }
 
     /// `None` for a duplicate.

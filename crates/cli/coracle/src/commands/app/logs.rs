@@ -2,8 +2,7 @@
 
 use anyhow::{Context as _, Result};
 use coracle_apps_api::{Application, Run};
-use coracle_apps_types::run::RunKind;
-use coracle_apps_types::{condition, names, reason};
+use coracle_apps_types::{RunKind, condition, names, reason};
 use coracle_dialer::http_client::full;
 use http::Method;
 use http_body_util::BodyExt as _;
