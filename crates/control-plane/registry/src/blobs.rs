@@ -1,6 +1,6 @@
 //! Blobs and in-progress uploads on this server's disk. Both count toward the quota and their namespace's share.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::fs::{self, File, OpenOptions};
 use std::io;
 use std::os::unix::fs::OpenOptionsExt;
@@ -46,6 +46,8 @@ pub(crate) struct Blobs {
     shares: Arc<Shares>,
     /// When each blob was last checked against its digest.
     verified: Mutex<HashMap<Digest, Instant>>,
+    /// During a sweep, the blobs that were looked up since it began. They may have links that it has not read.
+    spared: Mutex<Option<HashSet<Digest>>>,
 }
 
 /// The file of an upload.
@@ -91,6 +93,7 @@ impl Blobs {
             used: OnceLock::new(),
             shares: Arc::default(),
             verified: Mutex::default(),
+            spared: Mutex::default(),
         }
     }
 
@@ -98,8 +101,12 @@ impl Blobs {
         self.dir.join("blobs/sha256").join(digest.to_hex())
     }
 
-    /// The path of a blob, unless it is missing or does not have its `size`.
+    /// The path of a blob, unless it is missing or does not have its `size`. If the caller knows of a link to the
+    /// blob, the file remains as long as that link.
     pub(crate) fn find(&self, digest: &Digest, size: u64) -> Option<PathBuf> {
+        if let Some(spared) = self.spared.lock().as_mut() {
+            spared.insert(*digest);
+        }
         Some(self.path(digest)).filter(|path| path.metadata().is_ok_and(|file| file.len() == size))
     }
 
@@ -390,21 +397,40 @@ impl Blobs {
         Ok(())
     }
 
+    /// Prepares a [`Self::sweep`]. Call it before reading the links, and never during another sweep.
+    pub(crate) fn begin_sweep(&self) {
+        *self.spared.lock() = Some(HashSet::new());
+    }
+
     /// Removes blobs for which `is_needed` is false, unless they are younger than `age_min`, and abandoned uploads.
     pub(crate) fn sweep(&self, age_min: Option<Duration>, is_needed: impl Fn(&Digest) -> bool) {
         let entries = |sub: &str| fs::read_dir(self.dir.join(sub)).into_iter().flatten().flatten();
-        let blobs = entries("blobs/sha256").filter(|entry| {
-            let digest = format!("sha256:{}", entry.file_name().to_string_lossy()).parse::<Digest>();
-            age_min.is_none_or(|age| is_older(entry, age)) && digest.is_ok_and(|digest| !is_needed(&digest))
-        });
-        for entry in blobs.chain(entries("uploads").filter(|entry| is_older(entry, UPLOAD_AGE_MAX))) {
-            match fs::remove_file(entry.path()) {
-                Ok(()) => self.shares.release(&entry.path()),
-                Err(error) => tracing::warn!(path = %entry.path().display(), %error, "failed to remove blob"),
+        for entry in entries("blobs/sha256") {
+            let name = format!("sha256:{}", entry.file_name().to_string_lossy());
+            let Ok(digest) = name.parse::<Digest>() else { continue };
+            if is_needed(&digest) || age_min.is_some_and(|age| !is_older(&entry, age)) {
+                continue;
             }
+            // Locked until the file is removed, so that a lookup either spares the blob or misses it.
+            let spared = self.spared.lock();
+            if spared.as_ref().is_none_or(|digests| !digests.contains(&digest)) {
+                self.remove_swept(&entry.path());
+            }
+        }
+        *self.spared.lock() = None;
+
+        for entry in entries("uploads").filter(|entry| is_older(entry, UPLOAD_AGE_MAX)) {
+            self.remove_swept(&entry.path());
         }
         self.verified.lock().retain(|digest, _| is_needed(digest));
         self.used().store(self.size(), Ordering::Relaxed);
+    }
+
+    fn remove_swept(&self, path: &Path) {
+        match fs::remove_file(path) {
+            Ok(()) => self.shares.release(path),
+            Err(error) => tracing::warn!(path = %path.display(), %error, "failed to remove blob"),
+        }
     }
 }
 

@@ -77,6 +77,7 @@ mod tests {
         let repository = || "a".to_owned();
         let link = Link { size: 1, at: 0 };
         let inventory = Inventory {
+            revision: 0,
             tags: vec![(repository(), "v1".into(), d("index"))],
             manifests: vec![
                 (repository(), d("index"), stored(index, 0)),
@@ -104,7 +105,8 @@ mod tests {
             ("a".to_owned(), digest(level), stored(json!({"schemaVersion": 2, "manifests": [child]}), 0))
         };
         let tags = vec![("a".to_owned(), "v1".to_owned(), digest(9_999))];
-        let inventory = Inventory { tags, manifests: (0..=10_000).map(index).collect(), links: Vec::new() };
+        let inventory =
+            Inventory { tags, manifests: (0..=10_000).map(index).collect(), ..Inventory::default() };
         assert_eq!(find(&inventory, &HashSet::new(), 1, 100), [manifest_key("a", &digest(10_000))]);
     }
 }

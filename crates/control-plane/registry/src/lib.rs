@@ -8,7 +8,8 @@
 //! - `blobs` stores content by digest on this server's disk, and `shares` divides that between namespaces.
 //! - `replication` copies blobs between servers: to a majority before a push succeeds, and to the rest in the
 //!   background.
-//! - `garbage` decides what can be deleted, and `prune` deletes one image at once.
+//! - `garbage` decides what can be deleted, and `prune` deletes unused images at once. Both use `deletion`, which
+//!   is safe against concurrent pushes.
 //! - `namespaces` deletes the repositories of deleted namespaces.
 //!
 //! # Authorization
@@ -32,6 +33,7 @@
 #![cfg_attr(test, allow(clippy::unwrap_used))]
 
 mod blobs;
+mod deletion;
 mod garbage;
 mod manifests;
 mod metadata;

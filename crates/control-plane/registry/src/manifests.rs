@@ -9,6 +9,7 @@ use http::{Method, StatusCode};
 use http_body_util::{BodyExt, Limited};
 
 use crate::metadata::StoredManifest;
+use crate::prune::needs_renewal;
 use crate::response::{HandlerResult, RegistryError, created, empty, with_body};
 use crate::route::{ManifestReference, Repository};
 use crate::service::{Service, now_s};
@@ -61,19 +62,25 @@ impl Service {
         let text = String::from_utf8(body.to_vec())
             .map_err(|_| invalid("manifest is not valid UTF-8".to_owned()))?;
         let content_type = parts.headers.get(CONTENT_TYPE).and_then(|value| value.to_str().ok());
-        let stored = StoredManifest { media_type: media_type(&document, content_type), text, at: now_s() };
         let tag = match reference {
             ManifestReference::Tag(tag) => Some(tag.as_str()),
             ManifestReference::Digest(_) => None,
         };
         self.0
             .quotas
-            .ensure_room_for_manifest(&self.0.metadata, repository, &digest, stored.text.len(), tag)
+            .ensure_room_for_manifest(&self.0.metadata, repository, &digest, text.len(), tag)
             .await?;
         if let Some(tag) = tag {
-            self.0.metadata.touch_tagged(repository, tag, stored.at).await?;
+            self.0.metadata.touch_tagged(repository, tag, Some(digest), now_s()).await?;
         }
+
+        let mut stored =
+            StoredManifest { media_type: media_type(&document, content_type), text, at: now_s() };
         self.0.metadata.put_manifest(repository, &digest, &stored, tag).await?;
+        if needs_renewal(stored.at) {
+            stored.at = now_s();
+            self.0.metadata.put_manifest(repository, &digest, &stored, tag).await?;
+        }
         self.trigger_gc();
         Ok(created(format!("/v2/{}/manifests/{digest}", repository.as_str()), digest))
     }
@@ -95,12 +102,7 @@ impl Service {
             .map_err(|error| RegistryError::bad_request("MANIFEST_INVALID", error.to_string()))?;
         for digest in references {
             let exists = match document {
-                Document::Image(_) => match self.0.metadata.get_link(repository, &digest).await? {
-                    Some(link) => {
-                        self.replicate(repository.as_str(), &digest, link.size).await.map(|()| true)?
-                    }
-                    None => false,
-                },
+                Document::Image(_) => self.replicate_if_linked(repository, &digest).await?,
                 Document::Index(_) => self.0.metadata.has_manifest(repository, &digest).await?,
             };
             if !exists {
@@ -110,13 +112,29 @@ impl Service {
         Ok(())
     }
 
+    /// Returns `false` if the repository lacks the blob, or loses it meanwhile.
+    async fn replicate_if_linked(
+        &self,
+        repository: &Repository,
+        digest: &Digest,
+    ) -> Result<bool, RegistryError> {
+        let Some(link) = self.0.metadata.get_link(repository, digest).await? else { return Ok(false) };
+        let Err(error) = self.replicate(repository.as_str(), digest, link.size).await else {
+            return Ok(true);
+        };
+        match self.0.metadata.get_link(repository, digest).await? {
+            Some(_) => Err(error),
+            None => Ok(false),
+        }
+    }
+
     pub(crate) async fn delete_manifest(
         &self,
         repository: &Repository,
         reference: &ManifestReference,
     ) -> HandlerResult {
         if let ManifestReference::Tag(tag) = reference {
-            self.0.metadata.touch_tagged(repository, tag, now_s()).await?;
+            self.0.metadata.touch_tagged(repository, tag, None, now_s()).await?;
         }
         if !self.0.metadata.delete(repository, reference).await? {
             return Err(RegistryError::not_found("MANIFEST_UNKNOWN", repository.as_str()));

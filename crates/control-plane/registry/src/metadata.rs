@@ -5,6 +5,7 @@
 //! | `tags/<repository>:<tag>` | the digest of a manifest |
 //! | `manifests/<repository>@<digest>` | [`StoredManifest`] as JSON, with the manifest's text |
 //! | `blobs/<repository>@<digest>` | [`Link`] as JSON: the repository has that blob |
+//! | `indexes/<namespace>/` | unused: its revision is that of the last push of an index |
 //!
 //! Knowing a digest is not enough to read a blob: it must be linked to a repository that one may read.
 
@@ -27,7 +28,10 @@ const PREFIX: &str = "/coracle/images/";
 pub const LINK_PREFIX: &str = "/coracle/images/blobs/";
 
 /// Maximum keys deleted per transaction.
-const DELETES_MAX: usize = 100;
+pub(crate) const DELETES_MAX: usize = 100;
+/// Maximum references that one transaction of a push checks. Its other operations write the manifest, a tag and the
+/// [`index_key`].
+const REFERENCES_MAX: usize = TXN_OPS_MAX - 3;
 
 /// A manifest.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -51,6 +55,8 @@ pub(crate) struct Link {
 /// A snapshot of all metadata, for garbage collection.
 #[derive(Debug, Default)]
 pub(crate) struct Inventory {
+    /// The store's revision when it was read.
+    pub(crate) revision: i64,
     /// Repository, tag and digest.
     pub(crate) tags: Vec<(String, String, Digest)>,
     pub(crate) manifests: Vec<(String, Digest, StoredManifest)>,
@@ -72,10 +78,33 @@ pub(crate) fn link_key(repository: &str, digest: &Digest) -> String {
     format!("{LINK_PREFIX}{repository}@{digest}")
 }
 
+/// The key that every push of an index writes, in the namespace of a tag's, a manifest's or a link's `key`. Writing the
+/// manifests of the index instead would let a small request store all of them again.
+fn index_key(key: &str) -> String {
+    let path = key.strip_prefix(PREFIX).and_then(|key| key.split_once('/')).map_or("", |(_, path)| path);
+    let namespace = path.split_once('/').map_or("", |(namespace, _)| namespace);
+    format!("{PREFIX}indexes/{namespace}/")
+}
+
+/// The distinct keys that a manifest refers to: an image's links, or an index's manifests.
+pub(crate) fn referenced_keys(repository: &str, stored: &StoredManifest) -> Vec<String> {
+    let Ok(document) = Document::parse(stored.text.as_bytes()) else { return Vec::new() };
+    let key = if matches!(document, Document::Index(_)) { manifest_key } else { link_key };
+    let mut digests = document.references().unwrap_or_default();
+    digests.sort_unstable();
+    digests.dedup();
+    digests.iter().map(|digest| key(repository, digest)).collect()
+}
+
 /// Returns the blob that a key under [`LINK_PREFIX`] refers to.
 #[must_use]
 pub fn linked_blob(key: &[u8]) -> Option<Digest> {
     std::str::from_utf8(key).ok()?.strip_prefix(LINK_PREFIX)?.split_once('@')?.1.parse().ok()
+}
+
+/// The keys of all tags.
+pub(crate) fn tag_keys() -> KeyRange {
+    KeyRange::prefix(format!("{PREFIX}tags/"))
 }
 
 /// The keys of all links.
@@ -103,6 +132,27 @@ fn exists(key: String) -> Compare {
 
 fn put(key: String, value: impl Into<Bytes>) -> Op {
     Op::Put(PutRequest::new(key, value))
+}
+
+/// Advances the revision of a key that exists.
+fn touch(key: String) -> Op {
+    Op::Put(PutRequest { ignore_value: true, ..PutRequest::new(key, Bytes::new()) })
+}
+
+fn delete(key: String) -> Op {
+    Op::Delete(DeleteRequest { range: KeyRange::Key(key.into()), prev_kv: false })
+}
+
+/// Deletes `keys` unless one of them, or an index in their namespace, has been written since `revision`.
+fn delete_if_unchanged(keys: Vec<String>, revision: i64) -> Op {
+    let unchanged = |key: String| Compare {
+        range: KeyRange::Key(key.into()),
+        result: CompareResult::Less,
+        target: CompareTarget::ModRevision(revision + 1),
+    };
+    let indexes = keys.first().map(|key| index_key(key));
+    let compare = keys.iter().cloned().chain(indexes).map(unchanged).collect();
+    Op::Txn(TxnRequest { compare, success: keys.into_iter().map(delete).collect(), failure: Vec::new() })
 }
 
 fn json(value: &impl Serialize) -> Vec<u8> {
@@ -148,7 +198,10 @@ impl MetadataStore {
         Ok(self.get::<StoredManifest>(manifest_key(repository.as_str(), digest)).await?.is_some())
     }
 
-    /// Stores a manifest and, if given, points `tag` at it.
+    /// Stores a manifest and, if given, points `tag` at it. Fails if something that it refers to is missing.
+    ///
+    /// It also writes its links, or the [`index_key`], which stops the deletions that were planned without it. If that
+    /// takes several transactions, the first stores the manifest, so that later plans include it, and the last the tag.
     pub(crate) async fn put_manifest(
         &self,
         repository: &Repository,
@@ -157,34 +210,55 @@ impl MetadataStore {
         tag: Option<&str>,
     ) -> Result<(), RegistryError> {
         let name = repository.as_str();
-        let mut writes = vec![put(manifest_key(name, digest), json(stored))];
-        writes.extend(tag.map(|tag| put(tag_key(name, tag), json(digest))));
-        // What the manifest references may have been pruned since the caller checked it.
+        let key = manifest_key(name, digest);
+        let references = referenced_keys(name, stored);
+        let is_index = references.iter().any(|key| !key.starts_with(LINK_PREFIX));
+
         let mut compare = Vec::new();
-        if let Ok(document) = Document::parse(stored.text.as_bytes()) {
-            let key = if matches!(document, Document::Index(_)) { manifest_key } else { link_key };
-            let references = document.references().unwrap_or_default();
-            compare.extend(references.iter().take(TXN_OPS_MAX).map(|digest| exists(key(name, digest))));
+        let mut success = vec![put(key.clone(), json(stored))];
+        if is_index {
+            success.push(put(index_key(&key), "{}"));
         }
-        match self.0.txn(TxnRequest { compare, success: writes, failure: Vec::new() }).await?.succeeded {
-            true => Ok(()),
-            false => Err(RegistryError::bad_request(
-                "MANIFEST_BLOB_UNKNOWN",
-                "a part of the image was deleted during the push; push it again",
-            )),
+        let mut chunks = references.chunks(REFERENCES_MAX).peekable();
+        loop {
+            let chunk = chunks.next().unwrap_or_default();
+            compare.extend(chunk.iter().cloned().map(exists));
+            if !is_index {
+                success.extend(chunk.iter().cloned().map(touch));
+            }
+            let is_last = chunks.peek().is_none();
+            if is_last {
+                success.extend(tag.map(|tag| put(tag_key(name, tag), json(digest))));
+            }
+
+            if !self.0.txn(TxnRequest { compare, success, failure: Vec::new() }).await?.succeeded {
+                return Err(RegistryError::bad_request(
+                    "MANIFEST_BLOB_UNKNOWN",
+                    "a part of the image was deleted during the push; push it again",
+                ));
+            }
+            if is_last {
+                return Ok(());
+            }
+            compare = vec![exists(key.clone())];
+            success = Vec::new();
         }
     }
 
     /// Restarts the grace period of the manifest that `tag` points at, if any. Call this before the tag is
-    /// moved or deleted. It is a separate transaction because two manifests may not fit in one request.
+    /// deleted, or moved to `successor`. It is a separate transaction because two manifests may not fit in one request.
     pub(crate) async fn touch_tagged(
         &self,
         repository: &Repository,
         tag: &str,
+        successor: Option<Digest>,
         now: i64,
     ) -> Result<(), RegistryError> {
         let name = repository.as_str();
         let Some(digest) = self.get::<Digest>(tag_key(name, tag)).await? else { return Ok(()) };
+        if successor == Some(digest) {
+            return Ok(());
+        }
         let key = manifest_key(name, &digest);
         let Some(stored) = self.get::<StoredManifest>(key.clone()).await? else { return Ok(()) };
         // Do not restore a manifest that was deleted in the meantime.
@@ -205,7 +279,7 @@ impl MetadataStore {
             ManifestReference::Tag(tag) => vec![tag_key(name, tag)],
             ManifestReference::Digest(digest) => {
                 let mut keys = vec![manifest_key(name, digest)];
-                for (tag, target) in self.tags(repository).await? {
+                for (tag, target) in self.tags(repository, "", None).await? {
                     if target == *digest {
                         keys.push(tag_key(name, &tag));
                     }
@@ -220,13 +294,25 @@ impl MetadataStore {
     pub(crate) async fn delete_keys(&self, keys: Vec<String>) -> Result<bool, RegistryError> {
         let mut any = false;
         for keys in keys.chunks(DELETES_MAX) {
-            let delete = |key: &String| {
-                Op::Delete(DeleteRequest { range: KeyRange::Key(key.clone().into()), prev_kv: false })
-            };
-            let done = self.write(keys.iter().map(delete).collect()).await?;
+            let done = self.write(keys.iter().cloned().map(delete).collect()).await?;
             any |= done.iter().any(|response| matches!(response, OpResponse::Delete(count, _) if *count > 0));
         }
         Ok(any)
+    }
+
+    /// Deletes each of up to [`DELETES_MAX`] groups of keys as a whole, unless a push has used it since `revision`.
+    /// Returns whether each was deleted.
+    pub(crate) async fn delete_unchanged(
+        &self,
+        groups: Vec<Vec<String>>,
+        revision: i64,
+    ) -> Result<Vec<bool>, RegistryError> {
+        let deletions: Vec<Op> = groups.into_iter().map(|keys| delete_if_unchanged(keys, revision)).collect();
+        let responses = self.write(deletions).await?;
+        Ok(responses
+            .iter()
+            .map(|response| matches!(response, OpResponse::Txn(txn) if txn.succeeded))
+            .collect())
     }
 
     /// Deletes all repositories of a namespace, unless the Namespace at the store key `owner` exists again: a new one
@@ -236,17 +322,27 @@ impl MetadataStore {
             let range = KeyRange::prefix(format!("{PREFIX}{kind}/{namespace}/"));
             Op::Delete(DeleteRequest { range, prev_kv: false })
         };
-        let failure = ["tags", "manifests", "blobs"].map(delete).into();
+        let failure = ["tags", "manifests", "blobs", "indexes"].map(delete).into();
         self.0
             .txn(TxnRequest { compare: vec![exists(owner.to_owned())], success: Vec::new(), failure })
             .await?;
         Ok(())
     }
 
-    /// A repository's tags, sorted, with their digests.
-    pub(crate) async fn tags(&self, repository: &Repository) -> Result<Vec<(String, Digest)>, RegistryError> {
+    /// Up to `limit` of a repository's tags from `first` on, sorted, with their digests.
+    pub(crate) async fn tags(
+        &self,
+        repository: &Repository,
+        first: &str,
+        limit: Option<usize>,
+    ) -> Result<Vec<(String, Digest)>, RegistryError> {
         let prefix = tag_key(repository.as_str(), "");
-        let found = self.0.range(RangeRequest::new(KeyRange::prefix(prefix.clone()))).await?;
+        let mut range = KeyRange::prefix(prefix.clone());
+        if let KeyRange::Range(start, _) = &mut range {
+            *start = tag_key(repository.as_str(), first).into();
+        }
+        let found =
+            self.0.range(RangeRequest { limit: limit.unwrap_or(0), ..RangeRequest::new(range) }).await?;
         let tag = |kv: &coracle_store::KeyValue| {
             let tag = std::str::from_utf8(&kv.key).ok()?.strip_prefix(&prefix)?.to_owned();
             Some(decode(kv).map(|digest| (tag, digest)))
@@ -280,7 +376,8 @@ impl MetadataStore {
 
     /// Reads the metadata in a range of keys.
     pub(crate) async fn inventory_of(&self, range: KeyRange) -> Result<Inventory, RegistryError> {
-        Inventory::of(&self.0.range(RangeRequest::new(range)).await?.kvs)
+        let found = self.0.range(RangeRequest::new(range)).await?;
+        Ok(Inventory { revision: found.revision, ..Inventory::of(&found.kvs)? })
     }
 }
 
@@ -311,7 +408,7 @@ impl Inventory {
 }
 
 /// Decodes a record. A corrupt record is an error: if it counted as absent, its blobs would be garbage collected.
-pub(crate) fn decode<T: DeserializeOwned>(kv: &coracle_store::KeyValue) -> Result<T, RegistryError> {
+fn decode<T: DeserializeOwned>(kv: &coracle_store::KeyValue) -> Result<T, RegistryError> {
     serde_json::from_slice(&kv.value).map_err(|error| {
         let key = String::from_utf8_lossy(&kv.key);
         RegistryError::internal("decode image metadata")(format!("{key}: {error}").into())

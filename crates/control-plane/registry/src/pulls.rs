@@ -12,16 +12,19 @@ use serde_json::json;
 use tokio::io::{AsyncReadExt, AsyncSeekExt};
 use tokio_util::io::ReaderStream;
 
-use crate::metadata::Link;
+use crate::metadata::{Link, tag_keys};
 use crate::replication::FROM_SERVER;
 use crate::response::{HandlerResult, RegistryError, empty, json, with_body};
 use crate::route::Repository;
 use crate::service::Service;
+use crate::uploads::parameter;
 
 /// Bytes that are read and sent at a time.
 const CHUNK_BYTES: usize = 256 << 10;
 /// The default and maximum page size.
 const PAGE_MAX: usize = 1000;
+/// The maximum length of a tag, according to the distribution specification.
+const TAG_CHARS_MAX: usize = 128;
 
 impl Service {
     pub(crate) async fn get_blob(
@@ -121,18 +124,22 @@ impl Service {
 
     pub(crate) async fn list_tags(&self, repository: &Repository, parts: &Parts) -> HandlerResult {
         let name = repository.as_str();
-        let tags: Vec<String> =
-            self.0.metadata.tags(repository).await?.into_iter().map(|(tag, _)| tag).collect();
-        if tags.is_empty() {
+        let metadata = &self.0.metadata;
+        let last: String = parameter(parts, "last").unwrap_or_default().chars().take(TAG_CHARS_MAX).collect();
+        // Besides the page, this reads `last` itself, and one tag that shows whether there is another page.
+        let found = metadata.tags(repository, &last, Some(PAGE_MAX + 2)).await?;
+        if found.is_empty() && (last.is_empty() || metadata.tags(repository, "", Some(1)).await?.is_empty()) {
             return Err(RegistryError::not_found("NAME_UNKNOWN", name));
         }
+
+        let tags: Vec<String> = found.into_iter().map(|(tag, _)| tag).collect();
         let (page, link) = paginate(tags, parts, &format!("/v2/{name}/tags/list"));
         Ok(json(&json!({"name": name, "tags": page}), link))
     }
 
     pub(crate) async fn catalog(&self, parts: &Parts) -> HandlerResult {
-        let mut names: Vec<String> =
-            self.0.metadata.inventory().await?.tags.into_iter().map(|(repository, ..)| repository).collect();
+        let tags = self.0.metadata.inventory_of(tag_keys()).await?.tags;
+        let mut names: Vec<String> = tags.into_iter().map(|(repository, ..)| repository).collect();
         names.sort();
         names.dedup();
         let (page, link) = paginate(names, parts, "/v2/_catalog");

@@ -112,13 +112,12 @@ impl Service {
 
     async fn fetch_missing(&self, inventory: Inventory) -> Result<(), RegistryError> {
         let mut result = Ok(());
-        let mut is_swept = false;
         for (repository, digest, link) in inventory.links {
             if self.0.blobs.find(&digest, link.size).is_some() {
                 continue;
             }
             // A server that receives no pushes would otherwise never delete a blob.
-            if !std::mem::replace(&mut is_swept, true) {
+            if self.is_sweep_due() {
                 self.remove_unlinked_blobs(Some(BLOB_AGE_MIN)).await?;
             }
             self.reclaim(None, link.size).await?;

@@ -15,6 +15,7 @@ use http::{HeaderValue, Method, Request, Response, StatusCode};
 use parking_lot::Mutex;
 
 use crate::blobs::{BLOB_AGE_MIN, Blobs};
+use crate::deletion::Deletion;
 use crate::garbage;
 use crate::metadata::{MetadataStore, link_keys};
 use crate::quota::Quotas;
@@ -103,6 +104,8 @@ pub(crate) struct Inner {
     last_gc: Mutex<Option<Instant>>,
     /// Locked during a collection that a full disk caused.
     last_urgent_gc: tokio::sync::Mutex<Option<Instant>>,
+    /// Locked while unlinked blobs are removed.
+    last_sweep: Arc<tokio::sync::Mutex<Option<Instant>>>,
 }
 
 impl std::fmt::Debug for Service {
@@ -128,6 +131,7 @@ impl Service {
             retained: OnceLock::new(),
             last_gc: Mutex::default(),
             last_urgent_gc: tokio::sync::Mutex::default(),
+            last_sweep: Arc::default(),
         }))
     }
 
@@ -177,7 +181,7 @@ impl Service {
                 if parts.method == Method::DELETE
                     && parameter(&parts, "prune").as_deref() == Some("true") =>
             {
-                self.prune(&repository, &tag, &parts).await
+                self.prune(&repository, &tag, &parts, body).await
             }
             Route::Manifest(repository, reference) => match parts.method {
                 Method::GET | Method::HEAD => self.get_manifest(&repository, &reference, &parts).await,
@@ -240,12 +244,14 @@ impl Service {
             Some(None) => return Ok(()),
             None => HashSet::new(),
         };
-        let finding = tokio::task::spawn_blocking(move || garbage::find(&all, &retained, untagged_s, now));
-        let garbage_keys =
+        let finding = tokio::task::spawn_blocking(move || {
+            Deletion::new(&all, garbage::find(&all, &retained, untagged_s, now))
+        });
+        let deletion =
             finding.await.map_err(|error| RegistryError::internal("find unused images")(error.into()))?;
-        if !garbage_keys.is_empty() {
-            tracing::info!(count = garbage_keys.len(), "removing metadata of unused images");
-            self.0.metadata.delete_keys(garbage_keys).await?;
+        let count = deletion.execute(&self.0.metadata).await?.len();
+        if count > 0 {
+            tracing::info!(count, "removed metadata of unused images");
         }
         self.remove_unlinked_blobs(Some(BLOB_AGE_MIN)).await
     }
@@ -275,13 +281,25 @@ impl Service {
         task.await.map_err(|error| RegistryError::internal("remove blobs")(error.into()))?
     }
 
+    /// Whether no removal of unlinked blobs is running, or has started recently.
+    pub(crate) fn is_sweep_due(&self) -> bool {
+        self.0.last_sweep.try_lock().is_ok_and(|last| last.is_none_or(|at| at.elapsed() >= GC_INTERVAL_MIN))
+    }
+
     /// Deletes this server's blobs that no repository links to.
     pub(crate) async fn remove_unlinked_blobs(&self, age_min: Option<Duration>) -> Result<(), RegistryError> {
+        let mut last_sweep = Arc::clone(&self.0.last_sweep).lock_owned().await;
+        *last_sweep = Some(Instant::now());
+        self.0.blobs.begin_sweep();
+
         let linked = self.0.metadata.inventory_of(link_keys()).await?;
         let needed: HashSet<_> = linked.links.iter().map(|(_, digest, _)| *digest).collect();
         let inner = self.0.clone();
-        let sweeping =
-            tokio::task::spawn_blocking(move || inner.blobs.sweep(age_min, |digest| needed.contains(digest)));
+        let sweeping = tokio::task::spawn_blocking(move || {
+            inner.blobs.sweep(age_min, |digest| needed.contains(digest));
+            // The sweep continues if the caller is canceled.
+            drop(last_sweep);
+        });
         sweeping.await.map_err(|error| RegistryError::internal("remove blobs")(error.into()))
     }
 }

@@ -10,6 +10,7 @@ use tokio::sync::RwLockReadGuard;
 
 use crate::blobs::{BLOB_BYTES_MAX, RemoveOnDrop};
 use crate::metadata::{LINK_PREFIX, Link};
+use crate::prune::needs_renewal;
 use crate::response::{HandlerResult, RegistryError, created, empty};
 use crate::route::Repository;
 use crate::service::{Access, Service, check_access, now_s};
@@ -167,10 +168,14 @@ impl Service {
         commit: Option<RwLockReadGuard<'_, ()>>,
     ) -> HandlerResult {
         self.0.quotas.ensure_room_for_link(&self.0.metadata, repository, digest).await?;
-        self.0.metadata.put_link(repository, digest, Link { size, at: now_s() }).await?;
+        let at = now_s();
+        self.0.metadata.put_link(repository, digest, Link { size, at }).await?;
         drop(commit);
         self.trigger_gc();
         self.replicate(repository.as_str(), digest, size).await?;
+        if needs_renewal(at) {
+            self.0.metadata.put_link(repository, digest, Link { size, at: now_s() }).await?;
+        }
         Ok(created(format!("/v2/{}/blobs/{digest}", repository.as_str()), digest))
     }
 }

@@ -11,7 +11,8 @@ use http::Request;
 use serde_json::json;
 
 use super::{Registry, User};
-use crate::metadata::{Link, StoredManifest};
+use crate::deletion::Deletion;
+use crate::metadata::{Link, StoredManifest, link_key, manifest_key, tag_key};
 use crate::route::Repository;
 use crate::{RetainedImages, Service};
 
@@ -104,4 +105,82 @@ async fn garbage_collection_spares_what_a_concurrent_push_uses() {
         registry.service.remove_unreferenced(3600).await.unwrap();
         assert!(registry.can_pull(reference, b"layer").await, "{reference}");
     }
+}
+
+#[tokio::test]
+async fn one_request_prunes_many_images() {
+    let registry = Registry::new(1 << 20).await;
+    for (tag, layer) in [("v1", b"1"), ("v2", b"2"), ("v3", b"3"), ("v4", b"4")] {
+        registry.push_old(Some(tag), layer).await;
+    }
+    assert_eq!(registry.send("PUT", "/v2/a/x/manifests/v3", image(b"3")).await.0, 201);
+
+    let prune = "/v2/a/x/manifests/v1?prune=true&minAge=600";
+    assert_eq!(registry.send("DELETE", prune, "v2\nv3\nunknown").await.0, 409);
+    for (query, tags) in [("", json!(["v3", "v4"])), ("?last=v3", json!(["v4"])), ("?last=w", json!([]))] {
+        let list = registry.send("GET", &format!("/v2/a/x/tags/list{query}"), "").await.2;
+        assert_eq!(serde_json::from_slice::<serde_json::Value>(&list).unwrap()["tags"], tags);
+    }
+    assert!(registry.can_pull("v3", b"3").await);
+
+    let (code, _, body) = registry.send("PUT", "/v2/a/x/manifests/v2", image(b"2")).await;
+    assert!(code == 400 && String::from_utf8_lossy(&body).contains("MANIFEST_BLOB_UNKNOWN"), "{code}");
+}
+
+#[tokio::test]
+async fn a_push_stops_only_the_deletion_of_what_it_uses() {
+    let registry = Registry::new(1 << 20).await;
+    let metadata = &registry.service.0.metadata;
+    let manifest = |layer: &[u8]| manifest_key("a/x", &Digest::of(image(layer).as_bytes()));
+    let link = |bytes: &[u8]| link_key("a/x", &Digest::of(bytes));
+    registry.push_old(Some("v1"), b"1").await;
+    registry.push_old(Some("v2"), b"2").await;
+
+    let keys = vec![manifest(b"1"), manifest(b"2"), link(b"1"), link(b"2"), link(b"{}")];
+    let mut deletion = Deletion::new(&metadata.inventory().await.unwrap(), keys);
+    assert!(deletion.include_tag(&manifest(b"1"), tag_key("a/x", "v1")));
+    assert!(deletion.include_tag(&manifest(b"2"), tag_key("a/x", "v2")));
+    assert_eq!(registry.send("PUT", "/v2/a/x/manifests/v2", image(b"2")).await.0, 201);
+
+    let deleted = deletion.execute(metadata).await.unwrap();
+    assert_eq!(deleted, HashSet::from([tag_key("a/x", "v1"), manifest(b"1"), link(b"1")]));
+    assert!(registry.can_pull("v2", b"2").await);
+}
+
+#[tokio::test]
+async fn a_push_checks_more_references_than_fit_in_a_transaction() {
+    let registry = Registry::new(1 << 20).await;
+    let metadata = &registry.service.0.metadata;
+    let repository = Repository::parse("a/x").unwrap();
+    let mut digests: Vec<Digest> = (0..130_u8).map(|byte| Digest::of(&[byte])).collect();
+    digests.sort_unstable();
+    let manifests: Vec<_> =
+        digests.iter().map(|digest| json!({"mediaType": "x", "digest": digest, "size": 1})).collect();
+    let text = json!({"schemaVersion": 2, "manifests": manifests}).to_string();
+    let index = StoredManifest { media_type: "x".into(), text, at: 0 };
+    let child = StoredManifest { media_type: "x".into(), text: "{}".into(), at: 0 };
+
+    for digest in &digests[..129] {
+        metadata.put_manifest(&repository, digest, &child, None).await.unwrap();
+    }
+    let digest = Digest::of(index.text.as_bytes());
+    assert!(metadata.put_manifest(&repository, &digest, &index, Some("v1")).await.is_err());
+    assert_eq!(registry.send("GET", "/v2/a/x/manifests/v1", "").await.0, 404);
+
+    metadata.put_manifest(&repository, &digests[129], &child, None).await.unwrap();
+    metadata.put_manifest(&repository, &digest, &index, Some("v1")).await.unwrap();
+    assert_eq!(registry.send("GET", "/v2/a/x/manifests/v1", "").await.0, 200);
+}
+
+#[tokio::test]
+async fn a_sweep_spares_a_blob_that_is_linked_after_it_began() {
+    let registry = Registry::new(1 << 20).await;
+    registry.push_old(None, b"layer").await;
+    let blobs = &registry.service.0.blobs;
+
+    blobs.begin_sweep();
+    let path = blobs.find(&Digest::of(b"layer"), 5).unwrap();
+    blobs.sweep(None, |_| false);
+    assert!(path.exists());
+    assert_eq!(registry.blobs(), 1);
 }
