@@ -1,18 +1,25 @@
-//! Deletes the uploaded images that no App, release or workload uses.
+//! Deletes the uploaded images that no App, release, run or workload uses.
 //!
 //! An image counts as uploaded if its only tag is `upload-` and the start of its digest. The registry retains an image
-//! that was just pushed, which covers the time until the App refers to it. Nothing is deleted after a failed read.
+//! that was just pushed, which covers the time until an App or a Run refers to it. Nothing is deleted after a failed
+//! read.
+//!
+//! An event costs a lookup for each image of its object. A pass reads a whole repository, so it covers all the events of
+//! the last seconds and prunes their images together.
 
+use std::collections::HashMap;
 use std::time::Duration;
 
-use coracle_apps_types::{App, Release, names};
+use coracle_apps_types::{App, Release, Run, names};
 use coracle_client::driver::Queue;
 use coracle_client::{Delta, Informer, Informers, Object};
 use coracle_images::{Digest, Reference};
+use coracle_util::backoff::Backoff;
+use futures::future::join_all;
 use k8s_openapi::api::apps::v1::{ControllerRevision, DaemonSet, Deployment, ReplicaSet, StatefulSet};
 use k8s_openapi::api::batch::v1::{CronJob, Job};
 use k8s_openapi::api::core::v1::{Pod, PodSpec, PodTemplateSpec, ReplicationController};
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 use crate::image_uses::{in_registry, in_unwatched_kinds, strings};
 use crate::registry;
@@ -21,11 +28,14 @@ use crate::registry;
 const BY_UPLOAD: &str = "upload";
 /// The pause between losing a use and checking the repository. Pods and ReplicaSets take a moment to disappear.
 const SETTLE_TIME: Duration = Duration::from_secs(2);
-/// The longest pause between attempts while the registry retains an unused image. The first ones are much shorter.
+/// The pause between attempts while the registry retains an unused image. It doubles up to the maximum.
+const RETRY_MIN: Duration = Duration::from_millis(1500);
 const RETRY_MAX: Duration = Duration::from_secs(3600);
 /// The delays before the first sweep of all repositories, and between sweeps.
 const FIRST_SWEEP: Duration = Duration::from_secs(60);
 const SWEEP_PERIOD: Duration = Duration::from_secs(6 * 3600);
+/// Maximum concurrent reads of manifests.
+const READS_MAX: usize = 32;
 
 /// Why a repository could not be checked.
 #[derive(Debug, thiserror::Error)]
@@ -48,12 +58,19 @@ struct Collector {
     watches: tokio::task::JoinSet<()>,
 }
 
+/// The next attempt for a repository.
+struct Retry {
+    at: Instant,
+    backoff: Backoff,
+}
+
 /// Runs until it is dropped.
 pub(crate) async fn run(client: kube::Client, informers: Informers) {
     let watches = tokio::task::JoinSet::new();
     let mut collector = Collector { client, queue: Queue::new(), users: Vec::new(), watches };
     collector.track::<App>(informers.get(), |app| vec![&app.spec.template.image]).await;
     collector.track::<Release>(informers.get(), |release| vec![release.image()]).await;
+    collector.track::<Run>(informers.get(), Run::images).await;
     collector.track::<Deployment>(informers.get(), |one| of_template(Some(&one.spec.template))).await;
     collector.track::<ReplicaSet>(informers.get(), |one| of_template(one.spec.template.as_ref())).await;
     collector.track::<StatefulSet>(informers.get(), |one| of_template(Some(&one.spec.template))).await;
@@ -100,15 +117,21 @@ impl Collector {
     }
 
     async fn work(&self) {
+        let mut retries = HashMap::<String, Retry>::new();
         while let Some(repository) = self.queue.next().await {
+            // A pass that comes early has other images to delete, which may be only a moment too recent.
+            let mut backoff = match retries.remove(&repository) {
+                Some(retry) if retry.at <= Instant::now() => retry.backoff,
+                _ => Backoff::new(RETRY_MIN, RETRY_MAX),
+            };
             let is_clean = self.collect(&repository).await.unwrap_or_else(|error| {
                 tracing::warn!(repository, %error, "failed to delete unused images");
                 false
             });
-            if is_clean {
-                self.queue.forget(&repository);
-            } else {
-                self.queue.add_rate_limited(repository.clone(), RETRY_MAX);
+            if !is_clean {
+                let delay = backoff.next_delay();
+                retries.insert(repository.clone(), Retry { at: Instant::now() + delay, backoff });
+                self.queue.add_after(repository.clone(), delay);
             }
             self.queue.done(&repository);
         }
@@ -133,23 +156,58 @@ impl Collector {
         if !repository.contains('/') {
             return Ok(true);
         }
-        let is_unused = |tag: &str| !self.users.iter().any(|is_used| is_used(&format!("{repository}:{tag}")));
         let mut tags = registry::list(&self.client, &format!("/v2/{repository}/tags/list"), "tags").await?;
-        tags.retain(|tag| tag.starts_with(names::UPLOAD_TAG_PREFIX) && is_unused(tag));
+        tags.retain(|tag| tag.starts_with(names::UPLOAD_TAG_PREFIX) && self.is_unused(repository, tag));
         if tags.is_empty() {
             return Ok(true);
         }
 
-        let uncached = uploads(in_unwatched_kinds(&self.client).await?);
-        let mut is_clean = true;
-        for tag in tags.iter().filter(|tag| !uncached.contains(&format!("{repository}:{tag}"))) {
-            let manifest = registry::read(&self.client, &format!("/v2/{repository}/manifests/{tag}")).await?;
-            let is_upload = manifest.is_some_and(|manifest| upload_tag(&Digest::of(&manifest)) == *tag);
-            if is_upload && is_unused(tag) {
-                is_clean &= registry::prune(&self.client, repository, tag).await?;
+        for key in uploads(in_unwatched_kinds(&self.client).await?) {
+            if let Some((path, tag)) = key.split_once(':')
+                && path == repository
+            {
+                tags.remove(tag);
             }
         }
+
+        let tags: Vec<&str> = tags.iter().map(String::as_str).collect();
+        let mut is_clean = true;
+        for batch in tags.chunks(registry::PRUNED_TAGS_MAX) {
+            let mut unused = self.find_uploads(repository, batch).await?;
+            // Checked last, since the registry's grace period must cover the time between this and the request.
+            unused.retain(|tag| self.is_unused(repository, tag));
+            is_clean &= registry::prune(&self.client, repository, &unused).await?;
+        }
         Ok(is_clean)
+    }
+
+    fn is_unused(&self, repository: &str, tag: &str) -> bool {
+        let key = format!("{repository}:{tag}");
+        !self.users.iter().any(|is_used| is_used(&key))
+    }
+
+    /// Those of `tags` that are derived from the digest of their manifest.
+    async fn find_uploads<'a>(&self, repository: &str, tags: &[&'a str]) -> Result<Vec<&'a str>, Error> {
+        let mut found = Vec::new();
+        for chunk in tags.chunks(READS_MAX) {
+            let mut checks = Vec::new();
+            for tag in chunk {
+                checks.push(self.is_upload(repository, tag));
+            }
+            let results = join_all(checks).await;
+
+            for (tag, is_upload) in chunk.iter().zip(results) {
+                if is_upload? {
+                    found.push(*tag);
+                }
+            }
+        }
+        Ok(found)
+    }
+
+    async fn is_upload(&self, repository: &str, tag: &str) -> Result<bool, Error> {
+        let manifest = registry::read(&self.client, &format!("/v2/{repository}/manifests/{tag}")).await?;
+        Ok(manifest.is_some_and(|manifest| upload_tag(&Digest::of(&manifest)) == tag))
     }
 }
 

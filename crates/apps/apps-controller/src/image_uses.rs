@@ -4,8 +4,9 @@
 
 use std::collections::HashSet;
 
-use coracle_apps_types::{App, GROUP};
+use coracle_apps_types::{App, GROUP, Run};
 use coracle_images::{CLUSTER_REGISTRY, Reference};
+use coracle_json::FromJson as _;
 use futures::future::BoxFuture;
 use k8s_openapi::Resource as _;
 use serde_json::Value;
@@ -36,13 +37,11 @@ const UNWATCHED: [&str; 2] = ["/api/v1/podtemplates", "/apis/core.spinkube.dev/v
 pub fn images_in_use(client: &kube::Client) -> BoxFuture<'_, Result<HashSet<Reference>, kube::Error>> {
     Box::pin(async move {
         let mut images = in_unwatched_kinds(client).await?;
-        let mut collections = Vec::new();
         for plural in ["apps", "releases"] {
-            collections.push(format!("/apis/{}/{plural}", App::API_VERSION));
+            images.extend(list(client, &format!("/apis/{}/{plural}", App::API_VERSION), images_of).await?);
         }
-        collections.extend(WATCHED.map(str::to_owned));
-
-        for collection in &collections {
+        images.extend(list(client, &format!("/apis/{}/runs", Run::API_VERSION), images_of_run).await?);
+        for collection in WATCHED {
             images.extend(list(client, collection, images_of).await?);
         }
         Ok(images)
@@ -106,8 +105,16 @@ fn images_of(object: &Value) -> Vec<Reference> {
     in_registry(strings(object))
 }
 
-/// The path of a definition's objects, unless they are not served or are Apps or Releases. The storage version needs no
-/// conversion webhook.
+/// A Run that cannot be decoded retains every image that it mentions.
+fn images_of_run(object: &Value) -> Vec<Reference> {
+    match Run::from_value(object) {
+        Ok(run) => in_registry(run.images()),
+        Err(_) => images_of(object),
+    }
+}
+
+/// The path of a definition's objects, unless they are not served or are Apps, Releases or Runs. The storage version needs
+/// no conversion webhook.
 fn collection_of(definition: &Value) -> Vec<String> {
     let spec = &definition["spec"];
     let served =
@@ -118,5 +125,26 @@ fn collection_of(definition: &Value) -> Vec<String> {
             vec![format!("/apis/{group}/{version}/{plural}")]
         }
         _ => Vec::new(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn a_run_retains_its_module_and_data_but_not_its_arguments() {
+        let image = |name: &str| format!("coracle.local/a/{name}:upload-1");
+        let mut run = json!({
+            "spec": {"module": image("module"), "task": {"args": [image("argument")]}},
+            "status": {"output": {"data": {"image": image("run.data")}}},
+        });
+        let found = images_of_run(&run);
+        assert_eq!(found.iter().map(Reference::path).collect::<Vec<_>>(), ["a/module", "a/run.data"]);
+
+        run["spec"]["kind"] = "Unknown".into();
+        assert_eq!(images_of_run(&run).len(), 3);
     }
 }

@@ -9,8 +9,10 @@ use serde_json::Value;
 
 /// Maximum size of a manifest, a list or a locked Spin application, in bytes. A larger one is an error.
 const RESPONSE_BYTES_MAX: usize = 4 << 20;
-/// How long an image is retained after a push, in seconds. The REST API writes the App right after it.
+/// How long an image is retained after a push, in seconds. The App or Run that uses it is written right after it.
 const PUSH_GRACE_S: u32 = 10;
+/// Maximum uploads that one request prunes. The registry accepts 64 KiB of tags.
+pub(crate) const PRUNED_TAGS_MAX: usize = 2000;
 
 /// A request that failed. A retry may succeed.
 #[derive(Debug, thiserror::Error)]
@@ -22,17 +24,18 @@ pub(crate) struct Error {
 
 /// Reads a manifest, a blob or a list; `None` if there is none.
 pub(crate) async fn read(client: &kube::Client, path: &str) -> Result<Option<Bytes>, Error> {
-    match send(client, Method::GET, path).await? {
+    match send(client, Method::GET, path, Vec::new()).await? {
         (StatusCode::NOT_FOUND, _) => Ok(None),
         (status, body) if status.is_success() => Ok(Some(body)),
         (status, _) => Err(error(path, status)),
     }
 }
 
-/// Deletes an image that has no other tag. Returns `false` if the registry retains it, at least for now.
-pub(crate) async fn prune(client: &kube::Client, repository: &str, tag: &str) -> Result<bool, Error> {
+/// Deletes the images that have no other tag. Returns `false` if the registry retains one, at least for now.
+pub(crate) async fn prune(client: &kube::Client, repository: &str, tags: &[&str]) -> Result<bool, Error> {
+    let Some((tag, others)) = tags.split_first() else { return Ok(true) };
     let path = format!("/v2/{repository}/manifests/{tag}?prune=true&minAge={PUSH_GRACE_S}");
-    match send(client, Method::DELETE, &path).await?.0 {
+    match send(client, Method::DELETE, &path, others.join("\n").into_bytes()).await?.0 {
         StatusCode::CONFLICT => Ok(false),
         status if status.is_success() || status == StatusCode::NOT_FOUND => Ok(true),
         status => Err(error(&path, status)),
@@ -57,8 +60,13 @@ pub(crate) async fn list(client: &kube::Client, path: &str, field: &str) -> Resu
     }
 }
 
-async fn send(client: &kube::Client, method: Method, path: &str) -> Result<(StatusCode, Bytes), Error> {
-    let request = Request::builder().method(method).uri(path).body(kube::client::Body::empty());
+async fn send(
+    client: &kube::Client,
+    method: Method,
+    path: &str,
+    body: Vec<u8>,
+) -> Result<(StatusCode, Bytes), Error> {
+    let request = Request::builder().method(method).uri(path).body(kube::client::Body::from(body));
     let response = client.send(request.map_err(|cause| error(path, cause))?).await;
     let (parts, body) = response.map_err(|cause| error(path, cause))?.into_parts();
     let body = Limited::new(body, RESPONSE_BYTES_MAX).collect().await.map_err(|cause| error(path, cause))?;
