@@ -236,6 +236,8 @@ fn fleet_survives_faults_and_bad_releases() -> Result<()> {
         r#"jsonpath={.spec.containers[0].name} {.spec.nodeName} {.metadata.name} {.status.reason}{"\n"}"#;
     let mut history = Process::spawn(kubectl.command("get pods --watch --request-timeout=0 -o").arg(format));
     converge(0);
+    // The watch must have started before the first bad release.
+    history.wait_for_output("device-")?;
 
     kubectl.apply(&[daemon_set(1, Release::Crashes)]);
     let (status, _) = run_to_exit(1, coracle(&kubectl.0, &ROLLOUT_STATUS).args(["--wait", "--timeout=2m"]))?;

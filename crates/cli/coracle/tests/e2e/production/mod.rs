@@ -211,11 +211,20 @@ fn only_servers_serve_the_api_host() {
     assert!(server.try_run(&kubectl("kubectl get secret stolen")).is_err());
 
     // Neither the key nor a new order's challenge is stored where a node can read it.
-    let challenges =
-        "kubectl get secrets -A --field-selector type=gateway.coracle.dev/acme-challenge --no-headers";
-    let watch = Process::spawn(&mut server.command(&kubectl(&format!("exec {challenges} --watch"))));
-    server.run(&kubectl("kubectl -n kube-system delete secret coracle-api-tls"));
+    let list = server.run(&kubectl("kubectl get --raw '/api/v1/secrets?limit=1'"));
+    let list: serde_json::Value = serde_json::from_str(&list).unwrap();
+    let challenges = format!(
+        "/api/v1/secrets?watch=true&fieldSelector=type%3Dgateway.coracle.dev/acme-challenge&resourceVersion={}",
+        list["metadata"]["resourceVersion"].as_str().unwrap()
+    );
+    let watch =
+        Process::spawn(&mut server.command(&kubectl(&format!("exec kubectl get --raw '{challenges}'"))));
+    // Only a new account is certain to get a challenge: Pebble reuses 1% of authorizations even at a rate of 0.
+    let account =
+        server.run(&kubectl("kubectl -n kube-system get secrets -o name | grep ^secret/coracle-acme-"));
+    server.run(&kubectl(&format!("kubectl -n kube-system delete {account} secret/coracle-api-tls")));
     watch.wait_for_output("kube-system").unwrap();
+    server.until(&kubectl("kubectl -n kube-system get secrets -o name"), "secret/coracle-api-tls");
     laptop.until("curl -fsS https://coracle.example.com/version", "gitVersion");
     assert!(!watch.output().contains("coracle-gateway"), "{}", watch.output());
     let key = server
