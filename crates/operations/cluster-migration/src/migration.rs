@@ -3,6 +3,7 @@
 //! 1. A server is ready once it has passed its trial, and no upgrade is in progress or has failed.
 //! 2. When all are ready, each commits its data directory, which the previous version then rejects.
 //! 3. When all have committed, the first one converts the data and records the new format.
+//! 4. Each server converts the runs that are Jobs as they finish, until none is left.
 
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -30,12 +31,15 @@ use serde_json::{Value, json};
 use tokio_util::sync::CancellationToken;
 
 use crate::format2;
+use crate::format2::runs::Converter;
 use crate::records::{self, Publication, Stage};
 
 /// How often a pending migration checks the other servers.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// The pause after a failure, which may have read every application.
 const RETRY_INTERVAL: Duration = Duration::from_secs(10);
+/// How often the runs that have yet to be converted are checked.
+const RUNS_INTERVAL: Duration = Duration::from_secs(2);
 /// The most blockers that an error lists.
 const BLOCKERS_MAX: usize = 20;
 
@@ -125,11 +129,51 @@ impl Migration {
                 tokio::time::sleep(pause).await;
             }
         };
-        stop.run_until_cancelled(attempts).await;
-        let mut publication = self.publication.lock().await;
-        let _ = tokio::time::timeout(POLL_INTERVAL, publication.withdraw(&*self.config.kv)).await;
+        let migration = async {
+            stop.run_until_cancelled(attempts).await;
+            let mut publication = self.publication.lock().await;
+            let _ = tokio::time::timeout(POLL_INTERVAL, publication.withdraw(&*self.config.kv)).await;
+        };
+        tokio::join!(migration, stop.run_until_cancelled(self.convert_runs(&client)));
         stop.cancelled().await;
         Ok(())
+    }
+
+    /// Returns once the format has been recorded, and all runs have been converted.
+    fn convert_runs<'a>(&'a self, client: &'a kube::Client) -> BoxFuture<'a, ()> {
+        Box::pin(async move {
+            let mut converter = Converter::default();
+            loop {
+                let pause = match self.advance_runs(client, &mut converter).await {
+                    Ok(true) => return,
+                    Ok(false) => RUNS_INTERVAL,
+                    Err(error) => {
+                        tracing::warn!(error = format!("{error:#}"), "failed to convert the runs, retrying");
+                        RETRY_INTERVAL
+                    }
+                };
+                tokio::time::sleep(pause).await;
+            }
+        })
+    }
+
+    /// Returns whether no run is left to convert.
+    async fn advance_runs(&self, client: &kube::Client, converter: &mut Converter) -> Result<bool> {
+        if !self.config.has_apps {
+            return Ok(true);
+        }
+        let kv = &*self.config.kv;
+        let is_pending = self.refresh().await?;
+        if !is_pending && !records::has_old_runs(kv).await? {
+            return Ok(true);
+        }
+
+        let is_done = converter.advance(client, is_pending).await?;
+        if is_done {
+            records::delete_old_runs(kv).await?;
+            tracing::info!("converted the retained runs");
+        }
+        Ok(is_done)
     }
 
     /// Advances as far as possible. Returns the pause before the next attempt, unless this server is done.

@@ -1,4 +1,5 @@
-//! The format of the cluster's data, and the stage that each server has reached, as keys in the store.
+//! The format of the cluster's data, the stage that each server has reached, and the work that remains, as keys in the
+//! store.
 //!
 //! A stage is attached to a lease, so that it does not outlive a server that returns to the previous version.
 
@@ -6,12 +7,15 @@ use std::collections::HashMap;
 
 use anyhow::{Context as _, Result};
 use coracle_store::{
-    Compare, CompareResult, CompareTarget, Error, KeyRange, Kv, Op, PutRequest, RangeRequest, TxnRequest,
+    Compare, CompareResult, CompareTarget, DeleteRequest, Error, KeyRange, Kv, Op, PutRequest, RangeRequest,
+    TxnRequest,
 };
 use coracle_util::datadir::{FORMAT, OLDEST_FORMAT};
 
 /// Holds the format in decimal. Format 2 has no such key.
 const FORMAT_KEY: &str = "/coracle/format";
+/// Exists from the time at which the format is recorded until no run is a Job of format 2.
+const OLD_RUNS_KEY: &str = "/coracle/migrations/runs";
 /// How long a stage outlives its server.
 const STAGE_TTL_S: i64 = 30;
 
@@ -63,6 +67,23 @@ pub(crate) async fn initialize_format(kv: &dyn Kv) -> Result<u32> {
 /// The operation that records the current format.
 pub(crate) fn put_format() -> Op {
     Op::Put(PutRequest::new(FORMAT_KEY, FORMAT.to_string()))
+}
+
+/// The operation that records that runs remain to be converted.
+pub(crate) fn put_old_runs() -> Op {
+    Op::Put(PutRequest::new(OLD_RUNS_KEY, "true"))
+}
+
+/// Reads whether runs remain to be converted.
+pub(crate) async fn has_old_runs(kv: &dyn Kv) -> Result<bool, Error> {
+    let found = kv.range(RangeRequest::new(KeyRange::Key(OLD_RUNS_KEY.into()))).await?;
+    Ok(!found.kvs.is_empty())
+}
+
+/// Records that all runs have been converted.
+pub(crate) async fn delete_old_runs(kv: &dyn Kv) -> Result<(), Error> {
+    let delete = Op::Delete(DeleteRequest { range: KeyRange::Key(OLD_RUNS_KEY.into()), prev_kv: false });
+    kv.txn(TxnRequest { success: vec![delete], ..TxnRequest::default() }).await.map(drop)
 }
 
 fn stages_prefix() -> String {

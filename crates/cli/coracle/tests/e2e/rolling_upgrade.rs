@@ -19,6 +19,7 @@ const GATEWAY: &str = "--gateway-http-port 18080 --gateway-https-port 18443";
 const ETCD: &str = "http://192.0.2.1:2379";
 const SET_PASSWORD: &str = "echo secret | coracle app password set ann --app shop";
 const NAMESPACE: &str = "/api/v1/namespaces/default";
+const RUNS: &str = "/coracle/v1/namespaces/default/runs";
 /// The shortest pause between two reads of a machine's format.
 const FORMAT_PAUSE: Duration = Duration::from_millis(100);
 
@@ -59,6 +60,35 @@ async fn request(
     .await
 }
 
+/// The command that creates a module's run as format 2 stored it. Its output is too long for the Run itself.
+fn create_old_run(name: &str, node: &str) -> String {
+    let container = json!({"name": "module", "image": "coracle.local/samples/cli", "args": ["lines:5000"]});
+    let selector = json!({"kubernetes.io/hostname": node});
+    let pod = json!({"containers": [container], "nodeSelector": selector, "restartPolicy": "Never"});
+    let job = json!({
+        "apiVersion": "batch/v1",
+        "kind": "Job",
+        "metadata": {"name": name, "labels": {"apps.coracle.dev/run": "module"}},
+        "spec": {"backoffLimit": 0, "ttlSecondsAfterFinished": 3600, "template": {"spec": pod}},
+    });
+    format!("echo '{job}' | kubectl create -f -")
+}
+
+/// Asserts that the run `finished` has kept its output, and that the run `waiting` can still be canceled.
+async fn assert_runs_are_converted(machines: &Cluster, output: &str) {
+    let has_reason = |name: &str, reason: &str| {
+        format!("kubectl get run {name} -o 'jsonpath={{.status.reason}}' | grep {reason}")
+    };
+    machines.retry("server-2", &has_reason("finished", "Exited")).await;
+    let stored = machines.retry("server-2", &format!("kubectl get --raw {RUNS}/finished/stdout")).await;
+    assert_eq!(stored, output);
+
+    machines.sh_on("server-2", "kubectl get job/waiting run/waiting");
+    machines.sh_on("server-2", &format!("kubectl create --raw {RUNS}/waiting/cancel -f /dev/null"));
+    machines.retry("server-2", &has_reason("waiting", "Canceled")).await;
+    machines.retry("server-2", r#"test -z "$(kubectl get jobs -o name)""#).await;
+}
+
 fn format_of(machines: &Cluster, machine: &str) -> u32 {
     datadir::format(&machines.data(machine)).unwrap()
 }
@@ -93,6 +123,9 @@ async fn cluster_keeps_working_while_its_binaries_are_replaced() {
     machines.sh_on("server-1", &format!("coracle image push {HELLO} default/app:v1"));
     machines.retry("server-1", &Cluster::run_pod("web", "coracle.local/default/app:v1", "agent-1")).await;
 
+    machines.sh_on("server-1", &create_old_run("finished", "agent-1"));
+    machines.sh_on("server-1", &create_old_run("waiting", "absent"));
+
     fs::write(machines.home("server-1").join("old.wasm"), GUEST_P2).unwrap();
     fs::write(machines.home("server-1").join("app.wasm"), GUEST_P3).unwrap();
     machines.sh_on(
@@ -105,6 +138,8 @@ async fn cluster_keeps_working_while_its_binaries_are_replaced() {
     let get = |query: &str| format!("curl -fsS -m 30 -H 'Host: shop.test' 'http://{gateway}:18080/?{query}'");
     // This inserts a row and returns the number of rows.
     assert_eq!(machines.retry("server-1", &get("sqlite,default")).await, "1");
+    machines.retry("server-1", "kubectl wait --for condition=Complete job/finished").await;
+    let output = machines.retry("server-1", "kubectl logs job/finished --tail -1").await;
     machines.sh_on("server-1", &format!("etcdctl --endpoints {ETCD} del /coracle/format"));
 
     let upgrade_start = Instant::now();
@@ -161,6 +196,8 @@ async fn cluster_keeps_working_while_its_binaries_are_replaced() {
     let error = machines
         .failure("server-1", &format!("echo '{request}' | kubectl create --raw /coracle/v1/members -f -"));
     assert!(error.contains("upgrade the server before it joins"), "{error}");
+
+    assert_runs_are_converted(&machines, &output).await;
 
     // This agent has the longest pause by now, which the other checks have overlapped.
     wait_for_commit(&machines, "agent-1", upgrade_start);

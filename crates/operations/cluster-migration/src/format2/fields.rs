@@ -1,5 +1,5 @@
 //! The settings of an App that format 2 lacks. An earlier server drops them when it changes the App, which would make a
-//! protected application public.
+//! protected application public, or lift the limits of a sandbox.
 
 use serde_json::Value;
 
@@ -11,6 +11,9 @@ pub(crate) fn new_field(app: &Value) -> Option<&'static str> {
         ("a password", !spec["passwordSecret"].is_null()),
         ("an address allowlist", !items("allowedAddresses").is_empty()),
         ("a public schedule", items("schedules").iter().any(|schedule| schedule["public"] == true)),
+        ("the sandbox setting", spec["sandbox"] == true),
+        ("a network restriction", spec["noNetwork"] == true || !items("allowedHosts").is_empty()),
+        ("a time limit", !spec["timeLimit"].is_null()),
     ];
     uses.into_iter().find_map(|(name, is_used)| is_used.then_some(name))
 }
@@ -28,6 +31,10 @@ mod tests {
             (json!({"passwordSecret": "web.password"}), Some("a password")),
             (json!({"allowedAddresses": ["192.0.2.0/24"]}), Some("an address allowlist")),
             (json!({"schedules": [{}, {"public": true}]}), Some("a public schedule")),
+            (json!({"sandbox": true}), Some("the sandbox setting")),
+            (json!({"noNetwork": true}), Some("a network restriction")),
+            (json!({"allowedHosts": ["a.test"]}), Some("a network restriction")),
+            (json!({"timeLimit": "20s"}), Some("a time limit")),
         ] {
             assert_eq!(new_field(&json!({"spec": spec})), expected);
         }

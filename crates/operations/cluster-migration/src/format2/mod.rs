@@ -6,9 +6,12 @@
 pub(crate) mod apps;
 mod fields;
 pub(crate) mod nodes;
+pub(crate) mod runs;
 
 use anyhow::Result;
 use coracle_store::{DeleteRequest, KeyRange, Op};
+
+use crate::records;
 
 pub(crate) use fields::new_field;
 
@@ -18,8 +21,15 @@ const JOURNAL_PREFIX: &str = "/coracle/deployments/";
 /// Converts the data. Returns the store operations that complete the conversion.
 pub(crate) async fn convert(client: &kube::Client, has_apps: bool) -> Result<Vec<Op>> {
     nodes::prepare(client).await?;
+    let mut operations =
+        vec![Op::Delete(DeleteRequest { range: KeyRange::prefix(JOURNAL_PREFIX), prev_kv: false })];
     if has_apps {
         apps::convert(client).await?;
+        // The conversion of the runs tries again, so one that is rejected does not hold back the cluster.
+        if let Err(error) = runs::reserve(client).await {
+            tracing::warn!(error = format!("{error:#}"), "failed to start converting the runs");
+        }
+        operations.push(records::put_old_runs());
     }
-    Ok(vec![Op::Delete(DeleteRequest { range: KeyRange::prefix(JOURNAL_PREFIX), prev_kv: false })])
+    Ok(operations)
 }
