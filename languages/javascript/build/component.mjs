@@ -10,6 +10,7 @@ import { WASI_VERSION, wasiDefinitions } from './downloads.mjs';
 import { nativeFunctions } from './glue.mjs';
 import { readFacts } from './library.mjs';
 import { Linker } from './link.mjs';
+import { withInitialMemory } from './sections.mjs';
 import { takeSnapshot } from './snapshot.mjs';
 import { parseWit } from './wit.mjs';
 
@@ -30,9 +31,9 @@ export async function buildComponent(projectWit) {
     const runtime = await bundleRuntime({ assets: assets.index, facts: readFacts(), wit });
     const functions = nativeFunctions(wit);
     const linker = await Linker.prepare(work, functions);
-    const snapshot = takeSnapshot(await linker.link(assets.bytes, Buffer.alloc(0)), functions, runtime);
+    const linked = await linker.link(assets.bytes);
 
-    const binary = await linker.link(assets.bytes, snapshot);
+    const binary = withInitialMemory(linked, takeSnapshot(linked, functions, runtime));
     return await componentNew(await componentEmbed({ binary, witSource, world: merged.worldName }));
   } finally {
     rmSync(work, { recursive: true });

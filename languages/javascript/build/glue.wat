@@ -19,15 +19,11 @@
 (global $converted i32 (i32.const 16))
 (global $callbacks i32 (i32.const 32))
 
-;; link.mjs supplies the contents. Passive segments are outside linear memory, so they do not count toward its limit.
+;; link.mjs supplies the content. A passive segment is outside linear memory, so it does not count toward its limit.
 (data $assets "")
-(data $snapshot "")
 
-;; Restores the memory that snapshot.mjs saved, and runs the callback `main`.
+;; Runs the callback `main`. The memory is what snapshot.mjs has saved, but globals have their initial values.
 (func $run (result i32)
-  (if (i32.lt_s (memory.grow (i32.sub (global.get $snapshot_pages) (memory.size))) (i32.const 0))
-    (then unreachable))
-  (memory.init $snapshot (i32.const 0) (i32.const 0) (global.get $snapshot_bytes))
   (global.set $context (call $get_context))
   (drop (call $main))
   ;; `main` returns only if it has thrown.

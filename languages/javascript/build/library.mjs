@@ -5,7 +5,7 @@ const require = createRequire(import.meta.url);
 const { internalBinding } = require('internal/test/binding');
 
 /** Modules that need V8, WebAssembly or a terminal. */
-const OMITTED = /^internal\/(deps\/(amaro|v8)|debugger|main\/(?!run_main|eval_string))/;
+const OMITTED = /^internal\/(deps\/(amaro|v8)|debugger|main\/(?!run_main|eval_stdin|eval_string))/;
 /** Bindings that a release build lacks, that the runtime never loads, or that it describes completely. */
 const UNDESCRIBED = new Set(['builtins', 'config', 'dtls', 'ffi', 'internal_only_v8', 'quic']);
 /** The entries of `process.versions` from which packages infer the available APIs. */

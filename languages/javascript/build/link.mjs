@@ -11,14 +11,11 @@ import { CALLBACKS } from '../runtime/signatures.js';
 import { WASI_VERSION } from './downloads.mjs';
 import { generateGlue, tableLength } from './glue.mjs';
 import { readLlhttp } from './library.mjs';
+import { withPassiveData } from './sections.mjs';
 
 /** The extensions are shared libraries. llhttp is not relocatable, and occupies the first two pages. */
 const EXTENSION_ADDRESSES = { url: 0x2_0000, encoding: 0x3_8000 };
 const UNUSED_ADDRESS = 24;
-const PAGE_BYTES = 65536;
-/** The runtime cannot address 2 GiB or more. A fragmented heap could reach that within the engine's own limit. */
-const PAGES_MAX = 32767;
-const DATA_SECTION = 11;
 const FEATURES = `bulk-memory bulk-memory-opt call-indirect-overlong extended-const multivalue mutable-globals
   nontrapping-float-to-int reference-types sign-ext`.split(/\s+/);
 
@@ -51,21 +48,15 @@ export class Linker {
 
     linker.tableBase = tableEnd;
     const table = `  (table ${tableEnd + tableLength(functions)} funcref)`;
-    const limited = engine.replace(/^( {2}\(memory \S+ \d+).*$/m, `$1 ${PAGES_MAX})`);
-    await linker.#add('engine', limited.replace(/^ {2}\(table .*$/m, table), '');
+    await linker.#add('engine', engine.replace(/^ {2}\(table .*$/m, table), '');
     return linker;
   }
 
-  /** Returns the linked module. When it runs, it replaces its memory with `snapshot`. */
-  async link(assets, snapshot) {
-    const extra = [
-      ...this.#definitions,
-      `(export "wasi:cli/run@${WASI_VERSION}#run" (func $run))`,
-      `(global $snapshot_bytes i32 (i32.const ${snapshot.length}))`,
-      `(global $snapshot_pages i32 (i32.const ${snapshot.length / PAGE_BYTES}))`,
-    ];
+  /** Returns the linked module, which can run only once its memory is a snapshot. */
+  async link(assets) {
+    const extra = [...this.#definitions, `(export "wasi:cli/run@${WASI_VERSION}#run" (func $run))`];
     const glue = await parse(generateGlue(this.functions, this.tableBase, extra));
-    writeFileSync(join(this.work, 'glue'), withData(glue, [assets, snapshot]));
+    writeFileSync(join(this.work, 'glue'), withPassiveData(glue, assets));
 
     const inputs = [...this.#inputs, 'glue'].flatMap((name) => [name, name]);
     const options = ['--rename-export-conflicts', ...FEATURES.map((name) => `--enable-${name}`), '-o', 'linked'];
@@ -101,26 +92,4 @@ export class Linker {
     writeFileSync(join(this.work, name), await parse(renamed.replace(/^ {2}\(@dylink\.0.*?^ {2}\)/ms, '')));
     this.#inputs.unshift(name);
   }
-}
-
-/** Replaces the data section of a module with passive segments, and drops what follows it. */
-function withData(module, segments) {
-  let offset = 8;
-  while (module[offset] !== DATA_SECTION) {
-    let length = 0;
-    let shift = 0;
-    do {
-      length |= (module[++offset] & 0x7f) << shift;
-      shift += 7;
-    } while (module[offset] & 0x80);
-    offset += 1 + length;
-  }
-
-  const entries = segments.flatMap((bytes) => [Buffer.of(1, ...leb128(bytes.length)), bytes]);
-  const section = Buffer.concat([Buffer.of(segments.length), ...entries]);
-  return Buffer.concat([module.subarray(0, offset + 1), Buffer.from(leb128(section.length)), section]);
-}
-
-function leb128(value) {
-  return value < 0x80 ? [value] : [(value & 0x7f) | 0x80, ...leb128(value >>> 7)];
 }

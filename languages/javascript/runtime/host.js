@@ -30,6 +30,11 @@ export function host(name) {
   return interfaces.get(name) ?? bindInterface(name.replace(/@.*/, ''));
 }
 
+/** Creates the functions and methods of an interface ahead of their first use, without calling the host. */
+export function bindFunctions(name) {
+  for (const member of Object.values(host(name))) Object.values(member.prototype ?? {});
+}
+
 function bindInterface(key) {
   if (interfaces.has(key)) return interfaces.get(key);
   const { functions, resources } = wit.interfaces[key];

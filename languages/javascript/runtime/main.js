@@ -8,14 +8,18 @@ import { parseCommandLine } from './bindings/options.js';
 import { exit, exitInfo, process, startProcess, writeError } from './bindings/process.js';
 import { native, setCallback } from './engine.js';
 import { rejects } from './errors.js';
+import { bindFunctions, interfaceNames } from './host.js';
 import { installIntrinsics, startDate } from './intrinsics.js';
 import { enter, isAlive, runLoop, startClock } from './loop.js';
 
 const EXIT_ABORT = 134;
 const EXIT_UNSETTLED_AWAIT = 13;
 const PROMISE_PENDING = 0;
-/** Modules that most programs need, and that Node.js also has in its snapshot. */
-const PRELOADED = ['internal/dns/utils', 'internal/modules/esm/loader', 'stream', 'url', 'util'];
+/** Modules that most programs need. Loading them must not read an option or a variable that a process can set. */
+const PRELOADED = `internal/dns/utils internal/fs/promises internal/fs/streams internal/modules/esm/loader
+  internal/streams/fast-utf8-stream internal/util/colors internal/vm/module stream url util`.split(/\s+/);
+/** The interfaces that most programs call. */
+const PREBOUND = /^wasi:(cli|filesystem|io|random)\//;
 
 const primordials = { __proto__: null };
 installIntrinsics();
@@ -29,6 +33,14 @@ runScript('internal/bootstrap/web/exposed-window-or-worker');
 runScript('internal/bootstrap/switches/is_main_thread');
 runScript('internal/bootstrap/switches/does_own_process_state');
 for (const id of PRELOADED) loaders.require(id);
+for (const name of interfaceNames) {
+  if (PREBOUND.test(name)) bindFunctions(name);
+}
+// These getters create the streams, which call the host only when they are used.
+void [process.stdout, process.stderr];
+// The original reads through `process.stdin`, which takes longer than a short program.
+loaders.require('internal/process/execution').readStdin = (callback) =>
+  callback(loaders.require('fs').readFileSync(0, 'utf8'));
 native.JS_RunGC();
 setCallback('main', main);
 setCallback('abort', abort);
@@ -49,9 +61,9 @@ function main() {
   startDate();
   enter(() => {
     startProcess();
-    const { hasScript, options } = parseCommandLine();
-    if (options['--version']) process._rawDebug(`v${facts.versions.node}`);
-    else runScript(hasScript ? 'internal/main/run_main_module' : 'internal/main/eval_string');
+    const script = parseCommandLine();
+    if (script) runScript(script);
+    else process._rawDebug(`v${facts.versions.node}`);
   });
   do {
     runLoop();

@@ -41,7 +41,7 @@ export default function options({ binding }) {
   return { getCLIOptionsInfo, getCLIOptionsValues: () => values, getEmbedderOptions: () => ({}) };
 }
 
-/** Exits if the command line is invalid. */
+/** Returns the library's script that runs the program, or nothing for `--version`. Exits if the command is invalid. */
 export function parseCommandLine() {
   const [program, ...words] = host('wasi:cli/environment').getArguments();
   if (OTHER_PROGRAMS.test(program)) {
@@ -62,14 +62,15 @@ export function parseCommandLine() {
     }
   }
 
-  const hasScript = !values['[has_eval_string]'];
-  if (hasScript && rest.length === 0 && !values['--version']) fail('expected a script, as in `node server.js`');
-  return { hasScript, options: values };
+  if (values['--version']) return undefined;
+  if (values['[has_eval_string]']) return 'internal/main/eval_string';
+  if (rest.length === 0) fail('expected a script, as in `node server.js`');
+  return rest[0] === '-' ? 'internal/main/eval_stdin' : 'internal/main/run_main_module';
 }
 
 /** Returns the words that follow the options. */
 function parseOptions(words) {
-  while (words[0]?.startsWith('-')) {
+  while (words[0]?.startsWith('-') && words[0] !== '-') {
     const [written, inline] = words.shift().split(/=(.*)/s);
     if (written === '--') break;
     const spelled = written.replaceAll('_', '-');
