@@ -23,6 +23,8 @@ PRELOADED = """
     http.server importlib.metadata importlib.resources inspect ipaddress json logging.config mimetypes pathlib pickle
     pkgutil platform pprint random runpy sqlite3 ssl symtable tempfile typing urllib.parse uuid zipfile
 """
+# The lengths of the objects that fill the heap's gaps, which end with the smallest allocation.
+FILLER_BYTES = (4096, 512, 64, 0)
 
 
 def relocated(path):
@@ -56,6 +58,16 @@ def relocate(module):
             paths[:] = map(relocated, paths)
 
 
+def fill_holes() -> list[object]:
+    """Allocates the gaps in the heap. A new object then lies next to the previous one, and copies no shared page."""
+    end = max(map(id, gc.get_objects()))
+    fillers = []
+    for size in FILLER_BYTES:
+        while id(filler := bytes(size) if size else object()) < end:
+            fillers.append(filler)
+    return fillers
+
+
 sys.dont_write_bytecode = True
 sys.prefix = sys.exec_prefix = sys.base_prefix = sys.base_exec_prefix = "/usr"
 SourceFileLoader.get_code = get_relocated_code
@@ -74,6 +86,7 @@ for name in PRELOADED.split():
 for module in sys.modules["pkgutil"].walk_packages(sys.modules["wit_world"].__path__, "wit_world."):
     import_module(module.name)
 
+import_module("coracle_runtime.sqlite").install()
 import_module("coracle_runtime.unavailable").install()
 
 del SourceFileLoader.get_code
@@ -81,7 +94,9 @@ for module in list(sys.modules.values()):
     relocate(module)
 with open(OUTPUT + "version", "w") as file:
     file.write(sys.version.split()[0])
+import_module("coracle_runtime.startup").install()
 wasi.replace_finalizer()
 # The collector would otherwise write to every object, which copies the shared pages.
 gc.collect()
+fillers = fill_holes()
 gc.freeze()

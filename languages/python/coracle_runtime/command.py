@@ -33,9 +33,8 @@ def main():
         status = start(sys.argv[:])
     except SystemExit as error:
         status = error.code
-    except BaseException:
-        traceback.print_exc()
-        status = 1
+    except BaseException as error:
+        status = report(error)
     if not isinstance(status, int | None):
         print(status, file=sys.stderr)
         status = 1
@@ -51,6 +50,20 @@ def main():
                 traceback.print_exc()
                 status = status or 1
     return (status or 0) & 255
+
+
+def report(error: BaseException) -> object:
+    """Prints an uncaught exception without the frames that started the command. Returns the exit status."""
+    frames = error.__traceback__
+    while frames and frames.tb_frame.f_globals is globals():
+        frames = frames.tb_next
+    try:
+        sys.excepthook(type(error), error.with_traceback(frames), frames)
+    except SystemExit as request:
+        return request.code
+    except BaseException:
+        traceback.print_exc()
+    return 1
 
 
 def hide_passwords(module):
@@ -118,7 +131,8 @@ def run(arguments):
             runpy._run_module_as_main(module)
         case ["-", *rest]:
             sys.argv[:] = ["-", *rest]
-            exec(compile(sys.stdin.read(), "<stdin>", "exec"), namespace)
+            namespace["__file__"] = "<stdin>"
+            exec(compile(sys.stdin.buffer.read(), "<stdin>", "exec"), namespace)
         case [script, *_] if os.path.isfile(script):
             sys.argv[:] = arguments
             namespace["__file__"] = path = os.path.abspath(script)

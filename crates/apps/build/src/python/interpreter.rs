@@ -53,6 +53,7 @@ const SOURCES: &[(&str, &str)] = sources![
     "coracle_runtime/servers.py",
     "coracle_runtime/signals.py",
     "coracle_runtime/sockets.py",
+    "coracle_runtime/sqlite.py",
     "coracle_runtime/startup.py",
     "coracle_runtime/threads.py",
     "coracle_runtime/tls.py",

@@ -43,6 +43,7 @@ fn applications_serve_requests() {
 fn check_commands(project: &Project) {
     let python = |code: &str| project.coracle(&["app", "exec", "--", "python", "-c", code]);
     expect_exit(7, &mut python("raise SystemExit(7)"));
+    expect_exit(7, &mut python("import os; os._exit(7)"));
     expect_exit(7, &mut project.coracle(&["app", "exec", "--", "python", "-Bucraise SystemExit(7)"]));
     assert_eq!(stdout(&mut python("print('x' * 300000)")).len(), 300_001);
     let forged = "from urllib.request import *; \
