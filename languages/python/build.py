@@ -87,18 +87,21 @@ def installed(root):
         )
 
 
-def application(needs_web, web):
-    """Compiles the sources that changed since the previous build, and plans the last step of the `web` process."""
+def application(directory, needs_web, web):
+    """Compiles the sources that changed since the previous build, and plans the last step of the `web` process.
+
+    `directory` is where the project is in the image.
+    """
     stale = set(files(OUTPUT))
     for path in files(INPUT):
-        name, source = f"/{path.relative_to(INPUT)}", path.read_bytes()
+        name, source = str(directory / path.relative_to(INPUT)), path.read_bytes()
         target = output(importlib.util.cache_from_source(name))
         header = importlib.util.MAGIC_NUMBER + CHECKED_HASH + importlib.util.source_hash(source)
         if target not in stale or not target.read_bytes().startswith(header):
             try:
                 code = compile(source, name, "exec")
             except SyntaxError as error:
-                error.filename = name[1:]
+                error.filename = str(path.relative_to(INPUT))
                 sys.exit("".join(traceback.format_exception_only(error)).rstrip())
             partial = output("/partial")
             partial.write_bytes(header + marshal.dumps(code))

@@ -100,9 +100,19 @@ impl Processes {
 
     /// Whether the `web` process is a Python program, whatever other files the project has.
     pub(crate) fn runs_python(&self) -> bool {
-        let steps = self.steps(&BTreeMap::new(), &mut Vec::new());
-        let program = steps.get(WEB).and_then(|steps| steps.last()?.args.first());
-        program.is_some_and(|program| PYTHON_PROGRAMS.contains(&file_name(program)))
+        self.web_arguments().first().is_some_and(|program| PYTHON_PROGRAMS.contains(&file_name(program)))
+    }
+
+    /// Whether the `web` process is `python -`. Such a project is in `/app` instead of the root, because its scripts
+    /// expect their input files in a working directory without system files.
+    pub(crate) fn reads_python_script(&self) -> bool {
+        self.runs_python() && self.web_arguments().get(1).is_some_and(|argument| argument == "-")
+    }
+
+    /// The last program of the `web` process and its arguments. Empty if there is no valid command.
+    fn web_arguments(&self) -> Vec<String> {
+        let mut steps = self.steps(&BTreeMap::new(), &mut Vec::new()).remove(WEB).unwrap_or_default();
+        steps.pop().map(|step| step.args).unwrap_or_default()
     }
 
     pub(crate) fn set(&mut self, name: &str, command: String, origin: &'static str) {
@@ -162,7 +172,7 @@ impl Processes {
         for (name, process) in &self.by_name {
             generate(&dir, name, &process.command)?;
         }
-        if language == Language::JavaScript {
+        if language == Language::JavaScript || self.reads_python_script() {
             let marker = root.join(PROJECT_MARKER.trim_start_matches('/'));
             std::fs::create_dir_all(marker.parent().unwrap_or(&root))
                 .and_then(|()| std::fs::write(&marker, ""))
@@ -300,6 +310,19 @@ mod tests {
             list(&read("render.yaml", blueprint, &[])),
             ["release=migrate", "web=serve", "worker=work"]
         );
+    }
+
+    #[test]
+    fn detects_a_python_script_on_standard_input() {
+        for (procfile, expected) in [
+            ("web: python -", true),
+            ("web: A=1 python3 - a", true),
+            ("web: python app.py -", false),
+            ("web: bin/shop -", false),
+            ("worker: python -", false),
+        ] {
+            assert_eq!(read("Procfile", procfile, &[]).reads_python_script(), expected, "{procfile}");
+        }
     }
 
     #[test]

@@ -146,7 +146,7 @@ impl Project {
             };
             if matches!(self.language, Language::JavaScript | Language::Python) {
                 let mut files = files.map_or_else(|| self.files(selection), Ok)?;
-                if self.language == Language::JavaScript {
+                if self.language == Language::JavaScript || self.processes(selection)?.reads_python_script() {
                     files = javascript::in_image(files);
                 }
                 artifact::embed(&mut module, &Bundle::layer(files)?);

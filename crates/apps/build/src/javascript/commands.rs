@@ -322,8 +322,9 @@ impl<'a> Rewriter<'a> {
         }
 
         let evaluates = words::option(&arguments[..arguments.len() - rest.len()], &words::EVALUATE).is_some();
+        let is_known = |script: &Word| script.value != words::STANDARD_INPUT && !script.text.contains('$');
         match rest.split_first() {
-            Some((script, arguments)) if !evaluates && !script.text.contains('$') => {
+            Some((script, arguments)) if !evaluates && is_known(script) => {
                 if let Some((_, name)) = script.value.rsplit_once("node_modules/.bin/") {
                     rewritten.push(self.program_file(name, context)?);
                 } else {

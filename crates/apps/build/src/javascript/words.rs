@@ -4,6 +4,8 @@ use coracle_images::start_command;
 
 /// The options with which `node` runs no file.
 pub(super) const EVALUATE: [&str; 4] = ["-e", "--eval", "-p", "--print"];
+/// In place of a script, this makes `node` read its program from standard input.
+pub(super) const STANDARD_INPUT: &str = "-";
 const PRELOAD: [&str; 5] = ["-r", "--require", "--import", "--loader", "--experimental-loader"];
 /// The other options of `node` whose value can be the next word.
 const NODE_VALUES: [&str; 5] = ["-C", "--conditions", "--env-file", "--env-file-if-exists", "--watch-path"];
@@ -111,7 +113,10 @@ pub(super) fn node_options<'a>(runner: &str, mut words: &'a [Word]) -> (Vec<Node
         words = &words[1..];
     }
     let mut options = Vec::new();
-    while let Some((word, rest)) = words.split_first().filter(|(word, _)| word.value.starts_with('-')) {
+    while let Some((word, rest)) = words.split_first()
+        && word.value.starts_with('-')
+        && word.value != STANDARD_INPUT
+    {
         words = rest;
         let (name, mut value) = word.split_option();
         let preloads = PRELOAD.contains(&name);

@@ -16,6 +16,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result};
+use coracle_images::PROJECT_DIRECTORY;
 use coracle_images::start_command::{SERVE, Step};
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -53,7 +54,8 @@ pub(super) async fn build(
     let needs_web = last_step.is_some() || (!processes.contains(WEB) && processes.workers().is_empty());
     let bytecode = Layer::in_dir(&work.join("bytecode"));
     let mounts = [("/in", sources.path()), ("/out", &create_dir(bytecode.root.clone())?)];
-    let arguments = json!({"needs_web": needs_web, "web": last_step.map(describe)});
+    let directory = if processes.reads_python_script() { PROJECT_DIRECTORY } else { "/" };
+    let arguments = json!({"directory": directory, "needs_web": needs_web, "web": last_step.map(describe)});
     let web =
         interpreter.run::<Option<WebPlan>>("application", arguments, &mounts).await?.unwrap_or_default();
     bytecode.write()?;

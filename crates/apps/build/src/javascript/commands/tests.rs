@@ -62,6 +62,7 @@ fn rewrites_commands_to_node() {
         ),
         ("cd /app/api && node /app/server.js", "cd /app/api && node /app/server.js"),
         ("node -e 'a()' b", "node -e 'a()' b"),
+        ("node --no-warnings - -a", "node --no-warnings - -a"),
         ("nodemon -w src --ext js server.js a", "node server.js a"),
         ("nodemon --exec ts-node src/main.ts", "node /app/src/main.ts.cjs"),
         ("tsx watch src/main.ts", "node /app/src/main.ts.cjs"),
@@ -92,6 +93,7 @@ fn records_what_the_commands_need() {
     assert_eq!(needs.compilations, [(String::new(), "tsc".to_owned())]);
     assert_eq!(Vec::from_iter(needs.programs), [(String::new(), "@scope/cli".to_owned())]);
     assert_eq!(Vec::from_iter(needs.modules), ["api/main.js"]);
+    assert_eq!(Vec::from_iter(rewrite(&FILES, "node -").1.modules), ["package.json"]);
     assert!(rewrite(&FILES, "vite preview").1.site.unwrap().ends_with("dist"));
 }
 
