@@ -49,6 +49,7 @@ const EXAMPLES: &[(&str, &str, &str)] = &[
         "--server https://192.0.2.1:6443 --token $TOKEN",
     ),
     ("coracle new", "Create a Go project in the directory hello", "hello --language go"),
+    ("coracle new", "Create a sandbox for Python scripts", "scripts --language python-sandbox"),
     ("coracle build", "Build the project in the current directory", "--output app.wasm"),
     ("coracle build", "Build the image of a Go operator", "-t example.com/operator:v1 --package ./cmd ."),
     ("coracle deploy", "Build and deploy a project, and repeat after every change", "--watch"),

@@ -297,7 +297,7 @@ pub enum Command {
     /// Run a complete cluster in the foreground.
     #[cfg(feature = "server")]
     Up(UpCommand),
-    /// Create a web service project from a template.
+    /// Create a web service or a sandbox from a template.
     #[cfg(feature = "server")]
     New(NewArgs),
     /// Compile a Rust, Go, JavaScript or Python project to WebAssembly.

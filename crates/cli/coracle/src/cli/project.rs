@@ -4,6 +4,7 @@ use std::path::PathBuf;
 
 use clap::parser::ValueSource;
 use clap::{ArgMatches, Args, ValueEnum};
+use coracle_build::template::Template;
 
 use super::BuildImageArgs;
 
@@ -12,7 +13,7 @@ use super::BuildImageArgs;
 pub struct NewArgs {
     /// Directory to create; its name is the application name.
     pub dir: PathBuf,
-    /// Language of the project.
+    /// Language of the project, which selects its template.
     #[arg(long, short, value_enum)]
     pub language: Language,
 }
@@ -59,7 +60,7 @@ impl GoArgs {
     }
 }
 
-/// A language that has a template and a supported toolchain.
+/// A language that has a template. Its plain name selects a web service.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum Language {
     /// Rust with axum.
@@ -71,15 +72,22 @@ pub enum Language {
     JavaScript,
     /// Python with Flask.
     Python,
+    /// A sandbox that runs untrusted JavaScript.
+    #[value(name = "javascript-sandbox")]
+    JavaScriptSandbox,
+    /// A sandbox that runs untrusted Python.
+    PythonSandbox,
 }
 
-impl From<Language> for coracle_build::Language {
+impl From<Language> for Template {
     fn from(language: Language) -> Self {
         match language {
-            Language::Rust => Self::Rust,
-            Language::Go => Self::Go,
-            Language::JavaScript => Self::JavaScript,
-            Language::Python => Self::Python,
+            Language::Rust => Self::Service(coracle_build::Language::Rust),
+            Language::Go => Self::Service(coracle_build::Language::Go),
+            Language::JavaScript => Self::Service(coracle_build::Language::JavaScript),
+            Language::Python => Self::Service(coracle_build::Language::Python),
+            Language::JavaScriptSandbox => Self::JavaScriptSandbox,
+            Language::PythonSandbox => Self::PythonSandbox,
         }
     }
 }

@@ -4,9 +4,8 @@ use std::io::ErrorKind;
 use std::path::Path;
 
 use anyhow::{Context as _, Result, bail, ensure};
-use coracle_build::template;
+use coracle_build::template::Template;
 
-use super::project_file;
 use crate::cli::NewArgs;
 use crate::terminal;
 
@@ -22,15 +21,22 @@ pub(super) fn run(NewArgs { dir, language }: &NewArgs) -> Result<()> {
         "invalid project name {name:?}: expected lowercase letters, digits and dashes, starting with a letter"
     );
     check_empty(dir).with_context(context)?;
-    let settings = (project_file::FILE_NAME, template::SETTINGS);
-    for (path, content) in template::files((*language).into()).into_iter().chain([settings]) {
+
+    let template = Template::from(*language);
+    for (path, content) in template.files() {
         let path = dir.join(path);
         std::fs::create_dir_all(path.parent().unwrap_or(dir))
             .and_then(|()| std::fs::write(&path, content.replace("{{name}}", &name)))
             .with_context(context)?;
     }
+
     terminal::note(format_args!("Created project {name}"));
-    terminal::hint(format_args!("build and deploy it with `coracle deploy {} --watch`", dir.display()));
+    if matches!(template, Template::Service(_)) {
+        terminal::hint(format_args!("build and deploy it with `coracle deploy {} --watch`", dir.display()));
+    } else {
+        terminal::hint(format_args!("deploy it with `coracle deploy {}`", dir.display()));
+        terminal::hint(format_args!("then run a script with `coracle run --app {name} < SCRIPT`"));
+    }
     Ok(())
 }
 

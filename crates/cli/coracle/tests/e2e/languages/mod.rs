@@ -17,6 +17,7 @@ mod python_extensions;
 mod python_postgres;
 mod python_sqlite;
 mod rust;
+mod sandbox;
 mod templates;
 
 use std::fs;

@@ -1,16 +1,17 @@
 //! Creates a project in each language, builds it with the real toolchain, and sends requests to it.
 //!
-//! These tests run by default, so each deploys only once. Large modules get a dedicated cluster, because compiling them
-//! would delay the pods of other tests.
+//! These tests run by default, so each deploys a template only once. Large modules get a dedicated cluster, because compiling them
+//! would delay the pods of other tests. A sandbox has the same interpreter as a service, so it shares that cluster.
 
 use std::process::Command;
 
 use coracle_test_support::tool;
 
-use super::{Project, check_template, curl};
+use super::{Project, check_template, curl, sandbox};
 use crate::harness::{Builder, Cluster};
 
 /// The build compiles the interpreter to run it, and the node finds that code in the test cache.
+// Threat model: Runs
 #[test]
 fn python_application_builds_and_serves() {
     let (Some(mut project), Some(_)) = (Project::python(), tool("curl")) else { return };
@@ -21,8 +22,10 @@ fn python_application_builds_and_serves() {
     check_template(&url, "Python");
     check_added_routes(&url);
     check_wsgi(&url);
+    sandbox::check_python(&project);
 }
 
+// Threat model: Runs
 #[test]
 fn javascript_application_builds_and_serves() {
     let (Some(mut project), Some(_)) = (Project::javascript(), tool("curl")) else { return };
@@ -32,6 +35,7 @@ fn javascript_application_builds_and_serves() {
     let url = project.run();
     check_template(&url, "JavaScript");
     check_added_routes(&url);
+    sandbox::check_javascript(&project);
 }
 
 /// Only Go produces a core module, which Winch can compile. The slow tests cover Cranelift.
