@@ -18,7 +18,9 @@ pub(crate) async fn spawn_blocking<T: Send + 'static>(operation: impl FnOnce() -
 /// the blocking pool themselves.
 pub(crate) fn charged<T>(operation: impl FnOnce() -> T) -> impl FnOnce() -> T {
     let account = Account::current();
+    let work = account.as_ref().map(|account| account.track_work());
     move || {
+        let _work = work;
         let Some(account) = account else { return operation() };
         let _running = account.pod().threads.running.token();
         account.pod().job_monitor.run(&account, operation)

@@ -240,7 +240,9 @@ impl Workload {
             self.processes().register(parent, args, signals, account).ok_or(ExecError::TooMany)?;
         let id = registered.process.id;
         let workload = Arc::clone(self);
+        let work = self.account().track_work();
         let task = self.host().guest_runtime().spawn(async move {
+            let _work = work;
             let _streams = streams;
             let Environment { variables, working_dir } = &environment;
             let process = &registered.process;

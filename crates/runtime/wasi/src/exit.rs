@@ -106,6 +106,11 @@ impl Exit {
         is_known.then(|| Self::new(self.code, &self.reason, self.message))
     }
 
+    /// Whether the guest has trapped. One that only exits with the same code has no message.
+    pub fn is_trap(&self) -> bool {
+        self.code == TRAPPED && !self.message.is_empty()
+    }
+
     /// The task that ran the container has panicked.
     pub(crate) fn panicked() -> Self {
         Self::new(UNKNOWN, "Error", "internal error in the container runtime; see the node's log")

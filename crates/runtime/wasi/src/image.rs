@@ -6,7 +6,7 @@ use coracle_images::{Digest, Module};
 use serde::{Deserialize, Serialize};
 
 /// The parts of an image that a container needs.
-#[derive(Serialize, Deserialize)]
+#[derive(Clone, Serialize, Deserialize)]
 pub struct GuestImage {
     /// The image's ID in the node's store.
     pub id: Digest,

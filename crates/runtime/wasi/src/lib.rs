@@ -16,6 +16,7 @@
 //! - [`process`] tracks a container's processes, [`exec`] starts additional ones, and [`profile`] samples their stacks.
 //! - [`cpu`] schedules guests, and [`account`] tracks their usage and limits. `footprint`, `stacks` and
 //!   `store_limits` measure and bound what wasmtime holds for an instance.
+//! - [`run`] has the messages with which a container that is a run exchanges its input and output.
 //! - [`inspection`] examines a module without running it.
 //! - [`BuildTool`] runs a command outside of pods.
 //!
@@ -58,6 +59,7 @@ pub mod process;
 mod process_type;
 pub mod profile;
 pub mod program;
+pub mod run;
 pub mod set_aside;
 mod sockets;
 mod spawn;

@@ -93,12 +93,21 @@ impl ContainerLog {
     /// # Errors
     /// If the file or its directory cannot be created.
     pub fn open(path: Option<&Path>) -> io::Result<Self> {
-        Self::open_with(&LocalLogFiles, path, &Quota::default())
+        Self::open_with(&LocalLogFiles, path, None, &Quota::default())
     }
 
-    /// Like [`Self::open`], through `files`. The file counts against `quota`.
-    pub fn open_with(files: &'static dyn LogFiles, path: Option<&Path>, quota: &Quota) -> io::Result<Self> {
-        let file = path.map(|path| LogFile::open(files, path)).transpose()?;
+    /// Like [`Self::open`], through `files`, unless the file is already `opened`. It counts against `quota`.
+    pub fn open_with(
+        files: &'static dyn LogFiles,
+        path: Option<&Path>,
+        opened: Option<File>,
+        quota: &Quota,
+    ) -> io::Result<Self> {
+        let open = |path: &Path| match opened {
+            Some(file) => LogFile::new(files, path, file),
+            None => LogFile::open(files, path),
+        };
+        let file = path.map(open).transpose()?;
         let inner = Inner {
             file,
             stdout: Vec::new(),
@@ -205,7 +214,10 @@ impl Inner {
 
 impl LogFile {
     fn open(files: &'static dyn LogFiles, path: &Path) -> io::Result<Self> {
-        let file = files.open(path)?;
+        Self::new(files, path, files.open(path)?)
+    }
+
+    fn new(files: &'static dyn LogFiles, path: &Path, file: File) -> io::Result<Self> {
         let bytes = file.metadata()?.len();
         Ok(Self { files, path: path.to_path_buf(), file, bytes, is_rotated: false, is_failing: false })
     }
@@ -311,7 +323,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("0.log");
         let quota = Quota::default().child(Some(100));
-        let log = ContainerLog::open_with(&LocalLogFiles, Some(&path), &quota).unwrap();
+        let log = ContainerLog::open_with(&LocalLogFiles, Some(&path), None, &quota).unwrap();
         log.write(LogStream::Stdout, b"a\nb\nc\n");
         assert_eq!(records(&path), ["stdout F a", "stdout F b"]);
         std::fs::remove_file(&path).unwrap();

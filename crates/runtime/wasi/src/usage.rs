@@ -104,6 +104,22 @@ impl Usage {
         self
     }
 
+    /// Adds the counters of the runs that the same container has hosted before.
+    pub fn continuing(mut self, earlier: &Self) -> Self {
+        for (counter, start) in [
+            (&mut self.cpu_ns, earlier.cpu_ns),
+            (&mut self.cpu_periods, earlier.cpu_periods),
+            (&mut self.throttled_periods, earlier.throttled_periods),
+            (&mut self.throttled_seconds, earlier.throttled_seconds),
+            (&mut self.oom_kills, earlier.oom_kills),
+            (&mut self.cold_starts, earlier.cold_starts),
+        ] {
+            *counter = counter.saturating_add(start);
+        }
+        self.memory_peak_bytes = self.memory_peak_bytes.max(earlier.memory_peak_bytes);
+        self
+    }
+
     /// Keeps only the counters, since an exited container holds nothing. The last size of its writable layer remains,
     /// because it can be a reason for eviction.
     pub fn after_exit(self) -> Self {

@@ -18,6 +18,8 @@ use std::sync::atomic::{AtomicI64, AtomicU64, AtomicUsize, Ordering};
 use coracle_cri::runtime::v1::LinuxContainerResources;
 use coracle_util::budget::{Budget, Resource};
 use tokio_util::sync::CancellationToken;
+use tokio_util::task::TaskTracker;
+use tokio_util::task::task_tracker::TaskTrackerToken;
 
 use crate::cpu::Cpu;
 pub use metrics::AccountMetrics;
@@ -43,6 +45,8 @@ pub struct Account {
     lent_items: AtomicUsize,
     cold_starts: AtomicU64,
     warm_starts: AtomicU64,
+    /// Its child processes and blocking jobs, which can outlive the main process.
+    work: TaskTracker,
 }
 
 impl Account {
@@ -60,6 +64,7 @@ impl Account {
             lent_items: AtomicUsize::new(0),
             cold_starts: AtomicU64::new(0),
             warm_starts: AtomicU64::new(0),
+            work: TaskTracker::new(),
         };
         account.set_memory_limit(memory_limit);
         account
@@ -139,6 +144,18 @@ impl Account {
 
     pub(crate) fn remove_instance(&self) {
         self.instances.fetch_sub(1, Ordering::Relaxed);
+    }
+
+    /// Counts a child process or a blocking job until the result is dropped.
+    pub(crate) fn track_work(&self) -> TaskTrackerToken {
+        self.work.token()
+    }
+
+    /// Completes when the container has neither.
+    pub(crate) async fn wait_until_idle(&self) {
+        // A closed tracker still accepts work.
+        self.work.close();
+        self.work.wait().await;
     }
 
     /// The container's budget.

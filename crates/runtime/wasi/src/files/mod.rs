@@ -28,6 +28,7 @@ mod device;
 mod generated;
 mod host;
 mod host_device;
+mod listing;
 mod node;
 mod operations;
 mod ownership;
@@ -39,6 +40,7 @@ mod private;
 mod proc;
 mod quota;
 mod restrictions;
+mod run;
 mod space;
 mod sqlite_locks;
 mod stream;
@@ -52,7 +54,7 @@ use std::collections::HashMap;
 use std::fmt;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use coracle_file_broker::{Location, Open};
 use coracle_file_quota::{Quota, VolumeLimit, VolumeQuota};
@@ -75,6 +77,7 @@ use generated::GeneratedDirectory;
 use host::{Mount, MountBacking, Place};
 pub use host_device::HostDevice;
 pub(crate) use host_device::OpenDevice;
+use listing::Listings;
 use node::{Directory, FileNode};
 pub(crate) use node::{NewTimes, OpenFile, Result as FileResult};
 pub(crate) use operations::{DirStream, FileDescription, guest_file_id};
@@ -88,6 +91,7 @@ pub use private::is_private;
 use proc::MountTable;
 pub use proc::SYSCTLS;
 pub use restrictions::Restrictions;
+pub(crate) use run::{OutputDirectory, OutputFiles};
 pub(crate) use sqlite_locks::{LockMode, SqliteLocks};
 pub use system::path_of_open;
 use tree::{Backing, Tree};
@@ -214,6 +218,9 @@ impl ContainerFs {
         let (user, group) = layout.image_owner;
         let permissions = Permissions { mode: 0o755, user, group };
         let top = Tree::create_root(backing, (bytes_max, budget), image.as_deref(), permissions);
+        if let Some(listings) = volumes.listings.get() {
+            top.use_listings(listings);
+        }
         let root = Directory::Tree(Arc::clone(&top), true);
         for (path, text) in layout.builtin {
             create_builtin(&top, path, text.as_deref())
@@ -580,6 +587,8 @@ pub struct Volumes {
     ephemeral_quota: Quota,
     /// Keeps the pod's directories counted while none of its containers runs.
     quotas: Mutex<Vec<VolumeQuota>>,
+    /// See [`Self::cache_image_directories`].
+    listings: OnceLock<Arc<Listings>>,
 }
 
 impl Volumes {
@@ -587,7 +596,12 @@ impl Volumes {
     pub fn new(namespace: &str, budget: Budget) -> Self {
         let namespace_quota = Quota::of_namespace(namespace);
         let ephemeral_quota = namespace_quota.child(None);
-        Self { by_name: Mutex::default(), budget, namespace_quota, ephemeral_quota, quotas: Mutex::default() }
+        Self { budget, namespace_quota, ephemeral_quota, ..Self::default() }
+    }
+
+    /// Makes the pod's later containers share what they read of their images' directories.
+    pub fn cache_image_directories(&self) {
+        self.listings.get_or_init(Arc::default);
     }
 
     /// The quota of the pod's ephemeral storage.

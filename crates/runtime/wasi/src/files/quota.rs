@@ -103,7 +103,8 @@ impl TreeQuota {
         charged.inspect_err(|_| volume.iter_mut().for_each(|volume| volume.shrink(bytes))).map_err(no_space)
     }
 
-    fn release_memory(&self, bytes: u64) {
+    /// Releases at most `bytes`.
+    pub(super) fn release_memory(&self, bytes: u64) {
         self.volume_memory.iter().chain([&self.memory]).for_each(|charge| charge.lock().shrink(bytes));
     }
 }

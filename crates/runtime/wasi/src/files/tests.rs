@@ -562,3 +562,27 @@ fn all_mounts_of_a_volume_share_its_limit() {
     guest.remove("all/file").unwrap();
     assert_eq!(guest.write("sub/a", &half), Err(ErrorCode::InsufficientSpace), "the file is still mounted");
 }
+
+// Threat model: Runs
+#[test]
+fn input_files_follow_no_links_and_output_is_writable_in_a_read_only_root() {
+    let host = Host::new();
+    let guest = host.container(1 << 20, true, Vec::new());
+    let files = guest.1.clone().unwrap();
+    guest.place("srv/app/link").unwrap().0.create_link("link", "/tmp").unwrap();
+    assert!(files.create_input_file("/srv/app", "link/file").is_err());
+    files.create_input_file("/srv/app", "link").unwrap().write(b"input", None).unwrap();
+    assert_eq!(guest.read("srv/app/link").unwrap(), "input");
+
+    files.clear();
+    assert_eq!(files.used_bytes(), 0);
+
+    let guest = host.container(1 << 20, false, Vec::new());
+    let output = guest.1.as_ref().unwrap().create_output_directory().unwrap();
+    assert!(output.is_known_empty());
+    guest.write("output/result", "text").unwrap();
+    guest.write("output/a\\b", "text").unwrap();
+    let listed = output.list();
+    assert_eq!(listed.files.iter().map(|(file, _)| file.path.as_str()).collect::<Vec<_>>(), ["result"]);
+    assert!(listed.error.is_some());
+}

@@ -12,20 +12,20 @@ use std::collections::BTreeMap;
 use std::ops::Bound;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant, SystemTime};
 
 use coracle_file_broker::{self as broker, Location, Open};
 use coracle_file_quota::{ENTRY_BYTES, Quota};
 use coracle_util::budget::Budget;
 use parking_lot::{Mutex, MutexGuard, RwLock};
-use rustix::fs::{Dir, FileType, RawMode};
 use rustix::io::Errno;
 use wasmtime_wasi::p2::bindings::filesystem::types::{DescriptorStat, DescriptorType, ErrorCode};
 
 use super::chunks::Chunks;
 use super::host::{Mount, error_code};
+use super::listing::{self, Entry, EntryKind, Listings};
 use super::node::{FileId, Link, Result, stat};
 use super::permissions::{Credentials, Permissions};
 use super::quota::TreeQuota;
@@ -55,6 +55,8 @@ pub(super) struct Tree {
     offloads_left: AtomicU32,
     /// The UID and GID that own the image's files.
     pub(super) owner: (u32, u32),
+    /// Set if the pod caches the image's directories.
+    listings: OnceLock<Arc<Listings>>,
 }
 
 /// Where a tree stores file contents.
@@ -85,6 +87,7 @@ impl Tree {
             backing,
             offloads_left: AtomicU32::new(0),
             owner: (permissions.user, permissions.group),
+            listings: OnceLock::new(),
         });
         Directory::new(&tree, image.map(Into::into), permissions)
     }
@@ -204,36 +207,25 @@ impl DirectoryState {
         let Some(path) = &self.unloaded else { return Ok(()) };
         let mut nodes = BTreeMap::new();
         let mut charge = tree.quota.begin_load();
-        let directory = broker::open(Location::Trusted(path), Open::List).map_err(error_code)?;
-        for entry in Dir::new(directory).map_err(error_code)? {
-            let entry = entry.map_err(error_code)?;
-            // WASI names are UTF-8; skip any others.
-            let Some(name) = entry.file_name().to_str().ok().filter(|name| !matches!(*name, "." | ".."))
-            else {
-                continue;
-            };
-            let path = path.join(name);
-            let kind = match entry.file_type() {
-                FileType::Unknown => {
-                    let found = broker::open(Location::Trusted(&path), Open::Inspect).map_err(error_code)?;
-                    FileType::from_raw_mode(found.metadata()?.mode() as RawMode)
-                }
-                kind => kind,
-            };
+        let mut add = |entry: &Entry| -> Result<()> {
+            let path = path.join(&entry.name);
             charge.add_entry(path.as_os_str().len())?;
-            let node = if kind.is_dir() {
-                let permissions = image_permissions(&path, tree.owner)?;
-                TreeInode::Directory(Directory::new(tree, Some(path.into()), permissions))
-            } else if kind.is_symlink() {
-                let target = broker::read_link(Location::Trusted(&path)).map_err(error_code)?;
-                let Ok(target) = String::from_utf8(target) else { continue };
-                TreeInode::Link(tree.new_link(target)?)
-            } else {
-                let content = Content::Stored { path, is_owned: false, open: None, size: None };
-                TreeInode::File(File::new(tree, content, None))
+            let node = match &entry.kind {
+                EntryKind::Directory { mode } => {
+                    let (user, group) = tree.owner;
+                    let permissions = Permissions { mode: *mode, user, group };
+                    TreeInode::Directory(Directory::new(tree, Some(path.into()), permissions))
+                }
+                EntryKind::Link { target } => TreeInode::Link(tree.new_link(target.clone())?),
+                EntryKind::File => {
+                    let content = Content::Stored { path, is_owned: false, open: None, size: None };
+                    TreeInode::File(File::new(tree, content, None))
+                }
             };
-            nodes.insert(name.into(), node);
-        }
+            nodes.insert(Arc::<str>::from(entry.name.as_str()), node);
+            Ok(())
+        };
+        listing::for_each(path, tree.listings.get().map(Arc::as_ref), &mut add)?;
         charge.commit();
         self.nodes = nodes;
         self.unloaded = None;
@@ -251,6 +243,24 @@ impl Directory {
 
     pub(super) fn is_in_same_tree(&self, other: &Self) -> bool {
         Arc::ptr_eq(&self.tree, &other.tree)
+    }
+
+    /// Makes the tree read the image's directories through a cache.
+    pub(super) fn use_listings(&self, listings: &Arc<Listings>) {
+        self.tree.listings.get_or_init(|| Arc::clone(listings));
+    }
+
+    /// Whether the directory is loaded and has no entries.
+    pub(super) fn is_known_empty(&self) -> bool {
+        let state = self.state.lock();
+        state.unloaded.is_none() && state.nodes.is_empty()
+    }
+
+    /// Deletes everything in the tree whose root this is.
+    pub(super) fn clear_tree(&self) {
+        let nodes = std::mem::take(&mut self.state.lock().nodes);
+        drop(nodes);
+        self.tree.quota.release_memory(u64::MAX);
     }
 
     /// Bytes that guests have written anywhere in the tree and not removed.

@@ -242,7 +242,8 @@ fn migrations(sandbox: &PodSandboxConfig) -> Option<Box<Migrations>> {
 
 fn entry(sandbox: &PodSandboxConfig) -> Result<Option<EntryPoint>, SpecError> {
     match sandbox.annotations.get(ENTRY_ANNOTATION).map(String::as_str) {
-        None => Ok(None),
+        // Runs are always commands, and the other containers of a runner pod are ordinary.
+        None | Some("runs") => Ok(None),
         Some("command") => Ok(Some(EntryPoint::Command)),
         Some("http") => Ok(Some(EntryPoint::Http)),
         Some(other) => {

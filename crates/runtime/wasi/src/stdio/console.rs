@@ -3,8 +3,9 @@
 //!
 //! A slow client applies backpressure so that it misses no output, but only for [`STALL_MAX`], so that it
 //! cannot block the process indefinitely. In a session, the process exists only for its one client, which may therefore
-//! be as slow as it likes.
+//! be as slow as it likes. So may the [`Capture`] of a run.
 
+use std::sync::OnceLock;
 use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 
@@ -12,8 +13,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
-use super::PIPE_BYTES;
-use super::Pipe;
+use super::{Capture, PIPE_BYTES, Pipe};
 use crate::log::{ContainerLog, LogStream};
 
 /// How long a client's pipe may stay full before the client is detached.
@@ -30,6 +30,8 @@ pub struct Console {
     /// `None` once the process has exited.
     clients: Mutex<Option<Vec<Client>>>,
     session: Option<Session>,
+    /// The standard output and error of a run, which has no clients.
+    captures: OnceLock<[Capture; 2]>,
 }
 
 /// The events of a console that belongs to one client.
@@ -88,7 +90,7 @@ impl Console {
     /// If `stdin` is set, the console has an input that stays open until explicitly ended.
     pub fn new(log: ContainerLog, stdin: bool, tty: bool) -> Self {
         let clients = Mutex::new(Some(Vec::new()));
-        Self { log, stdin: stdin.then(Pipe::default), tty, clients, session: None }
+        Self { log, stdin: stdin.then(Pipe::default), tty, clients, session: None, captures: OnceLock::new() }
     }
 
     /// Makes the console accept only one client. Its output is not logged, since it may contain that client's secrets.
@@ -99,6 +101,19 @@ impl Console {
 
     pub(crate) fn session(&self) -> Option<&Session> {
         self.session.as_ref()
+    }
+
+    /// Sends all later output to these streams, in addition to the log.
+    pub(crate) fn start_capture(&self, stdout: Capture, stderr: Capture) {
+        self.captures.get_or_init(|| [stdout, stderr]);
+    }
+
+    pub(crate) fn capture(&self, source: LogStream) -> Option<&Capture> {
+        let [stdout, stderr] = self.captures.get()?;
+        Some(match source {
+            LogStream::Stdout => stdout,
+            LogStream::Stderr => stderr,
+        })
     }
 
     /// The log file that receives all output.
@@ -151,6 +166,9 @@ impl Console {
         if self.session.is_none() {
             self.log.write(source, bytes);
         }
+        if let Some(capture) = self.capture(source) {
+            capture.write(bytes);
+        }
         for Client { pipes, .. } in self.clients.lock().iter().flatten() {
             if pipes.pipe(source).would_overflow(bytes.len()) {
                 pipes.close();
@@ -161,6 +179,9 @@ impl Console {
 
     /// As [`Pipe::writable_bytes`] of the fullest pipe.
     pub(super) fn writable_bytes(&self, source: LogStream) -> usize {
+        if let Some(capture) = self.capture(source) {
+            return capture.pipe().writable_bytes().unwrap_or(PIPE_BYTES);
+        }
         let clients = self.clients.lock();
         clients
             .iter()
@@ -173,6 +194,9 @@ impl Console {
     /// Ready once every client has buffer space or is detached. Stalls are only detected when this is polled
     /// again.
     pub(super) fn poll_writable(&self, source: LogStream, cx: &Context<'_>) -> Poll<()> {
+        if let Some(capture) = self.capture(source) {
+            return capture.pipe().poll_writable(cx);
+        }
         let mut waiting = false;
         for client in self.clients.lock().iter_mut().flatten() {
             if client.pipes.pipe(source).poll_writable(cx).is_ready() {
@@ -194,6 +218,9 @@ impl Console {
         self.log.flush_partial_lines();
         if let Some(stdin) = &self.stdin {
             stdin.close_read();
+        }
+        for capture in self.captures.get().into_iter().flatten() {
+            capture.pipe().close_write();
         }
         for client in self.clients.lock().take().into_iter().flatten() {
             client.pipes.stdout.close_write();

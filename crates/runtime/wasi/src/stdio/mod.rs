@@ -1,6 +1,7 @@
 //! The standard streams of instances. A main process is connected to its log and attached clients, an exec
 //! process to its client.
 
+mod capture;
 mod console;
 mod lines;
 
@@ -19,6 +20,7 @@ use wasmtime_wasi::p2::{
 };
 use wasmtime_wasi::{WasiCtxBuilder, async_trait};
 
+pub(crate) use capture::Capture;
 pub use console::{Attachment, Console};
 pub use coracle_streams::pipe::{Closed, PIPE_BYTES, Pipe};
 pub(crate) use coracle_streams::pipe::{PipeReader, PipeWriter, pipe_pair};

@@ -1,7 +1,9 @@
 //! A running container: the state shared by its instances, and the task that runs them until there is an
-//! [`Exit`]. HTTP components and Spin applications are run by `server`, and commands by `command`.
+//! [`Exit`]. HTTP components and Spin applications are run by `server`, and commands by `command`. `run` adds
+//! the input and output of a run.
 
 mod command;
+mod run;
 mod server;
 
 use std::fmt;
