@@ -2,6 +2,8 @@
 //!
 //! `pod` implements these traits. A node calls it directly, or through the proxies in `coracle-worker`.
 
+use std::fs::File;
+use std::os::fd::OwnedFd;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,6 +20,7 @@ use coracle_wasi::exit::Exit;
 use coracle_wasi::image::GuestImage;
 use coracle_wasi::process::Signals;
 use coracle_wasi::program::ProgramSource;
+use coracle_wasi::run::RunSpec;
 use coracle_wasi::usage::Usage;
 use futures::future::BoxFuture;
 use serde::{Deserialize, Serialize};
@@ -29,6 +32,9 @@ use crate::streaming::{CommandSession, RequestedStreams};
 
 /// How long a killed guest may take to exit: a tick, plus one bulk-memory instruction.
 pub const KILL_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// How many images of its latest runs a pod keeps loaded. A run of another image loads its code again.
+pub const RUN_IMAGES_MAX: usize = 4;
 
 /// Runs the guests of one node.
 pub trait Backend: Send + Sync {
@@ -98,11 +104,21 @@ pub struct StartOptions {
     pub signals: Signals,
     /// Exports traces and log records.
     pub telemetry: ContainerTelemetry,
+    /// Set if the launch has a [`RunSpec`].
+    pub run: Option<RunDescriptors>,
+}
+
+/// What the node has opened for a run.
+pub struct RunDescriptors {
+    /// The guest's end of the [run's channel](coracle_wasi::run).
+    pub channel: OwnedFd,
+    /// The launch's log file, if it has one.
+    pub log: Option<File>,
 }
 
 /// A container that has started.
 pub struct Started {
-    /// Controls the container until it exits.
+    /// Controls the container until it exits. A run can read its output files until this is dropped.
     pub container: Arc<dyn RunningContainer>,
     /// Completes with the exit status and the final usage. Dropping it kills the container.
     pub exit: BoxFuture<'static, (Exit, Option<Usage>)>,
@@ -174,6 +190,8 @@ pub struct Launch {
     pub log_path: Option<PathBuf>,
     /// The node's CA certificates.
     pub ca_bundle: Option<PathBuf>,
+    /// Set if the container is a run.
+    pub run: Option<RunSpec>,
 }
 
 /// What a container runs.

@@ -44,6 +44,9 @@ pub enum ContainerError {
     /// The container cannot run as a host command.
     #[error(transparent)]
     HostCommand(#[from] HostCommandError),
+    /// The operation does not apply to the container of a runner pod.
+    #[error("{0}")]
+    Runner(&'static str),
     /// The log file cannot be opened.
     #[error("failed to write container log: {0}")]
     Log(std::io::Error),
@@ -60,12 +63,21 @@ pub enum ContainerError {
     },
 }
 
+impl ContainerError {
+    /// Whether the caller should retry, because a program is compiling here or for a worker.
+    pub fn is_compiling(&self) -> bool {
+        matches!(self, Self::Compiling(_) | Self::Worker { code: COMPILING, .. })
+    }
+}
+
 impl From<ContainerError> for Status {
     fn from(error: ContainerError) -> Self {
         let code = match &error {
             ContainerError::Worker { code, .. } => *code,
             ContainerError::Database(MaintenanceError::Corrupt(_)) => Code::DataLoss,
-            ContainerError::VolumesLost | ContainerError::Database(_) => Code::FailedPrecondition,
+            ContainerError::VolumesLost | ContainerError::Database(_) | ContainerError::Runner(_) => {
+                Code::FailedPrecondition
+            }
             ContainerError::Spec(_) | ContainerError::Spin(_) | ContainerError::Program { .. } => {
                 Code::InvalidArgument
             }

@@ -11,6 +11,7 @@ const NOBODY: u32 = 65_534;
 /// Maximum size of `/etc/passwd` or `/etc/group`.
 const ACCOUNTS_BYTES_MAX: u64 = 1 << 20;
 /// A container's credentials, and the owner of its image's files.
+#[derive(Clone)]
 pub(crate) struct Identity {
     pub(crate) credentials: Credentials,
     pub(crate) image_owner: (u32, u32),

@@ -49,7 +49,7 @@ pub struct MemoryVolume {
 }
 
 /// A mount whose source the node has checked.
-#[derive(Serialize, Deserialize)]
+#[derive(Clone, Serialize, Deserialize)]
 pub struct ResolvedMount {
     /// The absolute path in the container.
     pub target: String,
@@ -63,7 +63,7 @@ pub struct ResolvedMount {
 }
 
 /// Host paths are canonical.
-#[derive(Serialize, Deserialize)]
+#[derive(Clone, Serialize, Deserialize)]
 pub enum ResolvedSource {
     /// A directory of the host.
     Directory(PathBuf),
@@ -225,6 +225,33 @@ impl MountResolver<'_> {
 /// directory, which most containers never need.
 pub fn mount_link_path(dir: &Path, index: usize) -> PathBuf {
     dir.with_extension(format!("mount-{index}"))
+}
+
+/// Deletes the directory of a writable layer in the background. Most containers never create one.
+pub fn remove_layer(dir: PathBuf) {
+    if !dir.symlink_metadata().is_err_and(|error| error.kind() == io::ErrorKind::NotFound) {
+        tokio::task::spawn_blocking(move || coracle_util::fs::remove_tree(&dir));
+    }
+}
+
+/// Makes the files that the kubelet has generated read-only, such as `/etc/hosts`. They outlast a run, which could
+/// otherwise leave data in them for the next one.
+///
+/// # Errors
+/// If the annotation that lists them is invalid.
+pub fn protect_lasting_files(
+    config: &ContainerConfig,
+    mounts: &mut [ResolvedMount],
+) -> Result<(), SpecError> {
+    let lasting: Vec<String> = annotation(config, LASTING_FILES)?.unwrap_or_default();
+    for path in lasting {
+        let target = mount_path(&path)?;
+        for mount in mounts.iter_mut().filter(|mount| mount.target == target) {
+            mount.writable = false;
+            mount.limit = None;
+        }
+    }
+    Ok(())
 }
 
 fn device(device: &coracle_cri::runtime::v1::Device) -> Result<ResolvedMount, SpecError> {

@@ -9,7 +9,9 @@ use coracle_cri::runtime::v1::PodSandboxConfig;
 use coracle_engine::code::{CodeLoader, CodeSource};
 use coracle_file_quota::Quota;
 use coracle_host_interfaces::keyvalue::cluster;
+use coracle_images::Digest;
 use coracle_pod_network::PodNet;
+use coracle_util::lru::{self, LruCache};
 use coracle_wasi::account::{Account, BudgetUsage, NodeAccount, PodAccount};
 use coracle_wasi::files::{ContainerFs, Layout, Restrictions, Volumes};
 use coracle_wasi::host::{Host, SharedCompilation};
@@ -25,7 +27,9 @@ use futures::future::{BoxFuture, try_join_all};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use crate::backend::{Backend, CreatedContainer, Launch, MainSource, Pod, PodParts, StartOptions, Started};
+use crate::backend::{
+    Backend, CreatedContainer, Launch, MainSource, Pod, PodParts, RUN_IMAGES_MAX, StartOptions, Started,
+};
 use crate::databases::DatabaseJob;
 use crate::dns;
 use crate::error::ContainerError;
@@ -58,6 +62,10 @@ pub struct LocalPod {
     volumes: Arc<Volumes>,
     /// Compilations that the pod keeps alive, and when each was first requested.
     compilations: Mutex<HashMap<ProgramSource, (Instant, SharedCompilation)>>,
+    /// The programs of its latest runs, which therefore stay loaded.
+    run_programs: Mutex<LruCache<ProgramSource, Arc<Program>>>,
+    /// The users of those runs by image, since resolving one reads files. All runs have the same security context.
+    run_identities: Mutex<LruCache<Digest, Identity>>,
 }
 
 struct LocalContainer {
@@ -113,6 +121,10 @@ impl Pod for LocalPod {
     ) -> BoxFuture<'static, Result<Box<dyn CreatedContainer>, ContainerError>> {
         Box::pin(async move {
             let mut spec = GuestSpec::new(&launch.config, &self.config)?;
+            if let Some(run) = &launch.run {
+                spec.apply_run(run);
+                self.volumes.cache_image_directories();
+            }
             let limits = ephemeral_limits(&launch.config)?;
             self.volumes.ephemeral_quota().set_limit(limits.pod);
             let quota = self.volumes.ephemeral_quota().child(limits.container);
@@ -133,6 +145,9 @@ impl Pod for LocalPod {
                         load(ProgramSource::new(*tools, "")).await?;
                     }
                     let program = load(source.clone()).await?;
+                    if launch.run.is_some() {
+                        self.run_programs.lock().insert(source.clone(), Arc::clone(&program));
+                    }
                     let files = self.build_root_fs(&mut launch, &net, &quota, limits.layer)?;
                     spec.select_process_type(&files)?;
                     (Main::Program(program), files)
@@ -152,7 +167,16 @@ impl LocalPod {
         account: Arc<PodAccount>,
     ) -> Arc<Self> {
         let volumes = Arc::new(Volumes::new(&account.namespace, account.budget().clone()));
-        Arc::new(Self { host, node, config, account, volumes, compilations: Mutex::default() })
+        Arc::new(Self {
+            host,
+            node,
+            config,
+            account,
+            volumes,
+            compilations: Mutex::default(),
+            run_programs: Mutex::new(lru::new(RUN_IMAGES_MAX)),
+            run_identities: Mutex::new(lru::new(RUN_IMAGES_MAX)),
+        })
     }
 
     /// Loads a container's program. If compilation is slow, returns `ContainerError::Compiling` so that the caller
@@ -191,7 +215,7 @@ impl LocalPod {
             masked: &security.masked_paths,
             read_only: &security.readonly_paths,
         });
-        let Identity { credentials, image_owner } = Identity::new(config, image)?;
+        let Identity { credentials, image_owner } = self.identity(launch)?;
 
         let layout = Layout {
             image: image.root.clone(),
@@ -214,6 +238,18 @@ impl LocalPod {
             .map_err(|failed| SpecError::Mount { what: failed.target, problem: failed.code.to_string() })
     }
 
+    fn identity(&self, launch: &Launch) -> Result<Identity, SpecError> {
+        if launch.run.is_none() {
+            return Identity::new(&launch.config, &launch.image);
+        }
+        if let Some(known) = self.run_identities.lock().get(&launch.image.id) {
+            return Ok(known.clone());
+        }
+        let identity = Identity::new(&launch.config, &launch.image)?;
+        self.run_identities.lock().insert(launch.image.id, identity.clone());
+        Ok(identity)
+    }
+
     fn cluster_client(&self) -> Option<cluster::Client> {
         if self.config.annotations.get(STORE_ANNOTATION).is_some_and(|store| store == "none") {
             return None;
@@ -233,14 +269,15 @@ impl CreatedContainer for LocalContainer {
 impl LocalContainer {
     fn spawn(
         self,
-        StartOptions { limits, signals, telemetry }: StartOptions,
+        StartOptions { limits, signals, telemetry, mut run }: StartOptions,
     ) -> Result<Started, ContainerError> {
         let Self { pod, launch, main, spec, files, quota, net } = self;
         let account = Arc::new(Account::new(0, Arc::clone(&pod.account)));
         account.set_limits(&limits.resources);
         pod.account.update_sum(limits.pod_memory_sum);
 
-        let log = ContainerLog::open_with(pod.node.logs, launch.log_path.as_deref(), &quota)
+        let opened = run.as_mut().and_then(|run| run.log.take());
+        let log = ContainerLog::open_with(pod.node.logs, launch.log_path.as_deref(), opened, &quota)
             .map_err(ContainerError::Log)?;
         let console = Console::new(log, launch.config.stdin, launch.config.tty);
         let console = if spec.is_session() { console.into_session() } else { console };
@@ -259,7 +296,10 @@ impl LocalContainer {
             telemetry,
         }));
 
-        let exit = workload.spawn()?;
+        let exit = match launch.run.zip(run) {
+            Some((spec, descriptors)) => workload.spawn_run(spec, descriptors.channel.into()),
+            None => workload.spawn()?,
+        };
         Ok(Started {
             container: Arc::new(Running::Guest(Arc::clone(&workload))),
             exit: Box::pin(exit.map(move |exit| (exit, Some(Usage::of(&workload))))),

@@ -1,12 +1,13 @@
 //! The main function of a worker: it confines itself, and then runs the pods that its node sends.
 
+use std::fs::File;
 use std::io;
 use std::net::IpAddr;
 use std::os::fd::{AsFd as _, OwnedFd};
 use std::sync::Arc;
 
 use coracle_confinement::Profile;
-use coracle_containers::backend::{Pod, RunningContainer, StartOptions, Started};
+use coracle_containers::backend::{Pod, RunDescriptors, RunningContainer, StartOptions, Started};
 use coracle_containers::error::ContainerError;
 use coracle_containers::pod::LocalPod;
 use coracle_engine::config::Engines;
@@ -21,7 +22,7 @@ use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use serde::Serialize;
 
 use crate::node_client;
-use crate::protocol::{ContainerCall, Init, PodSetup, Reply, Start, UNLIMITED, WorkerCall};
+use crate::protocol::{ContainerCall, Create, Init, PodSetup, Reply, Start, UNLIMITED, WorkerCall};
 
 /// Runs until the node closes standard input.
 pub fn main(purge_heap: fn()) -> wasmtime::Result<()> {
@@ -92,7 +93,7 @@ async fn serve_pod(host: Arc<Host>, setup: PodSetup, channel: Channel) -> io::Re
     let pod =
         LocalPod::new(Arc::clone(&host), node_client::services(has_cluster), config, Arc::clone(&account));
     spawn_calls(&channel, &|call| {
-        Box::pin(serve_container(Arc::clone(&pod), Arc::clone(&account), ip, call))
+        Box::pin(serve_container(Arc::clone(&host), Arc::clone(&pod), Arc::clone(&account), ip, call))
     })
     .await;
 
@@ -106,24 +107,33 @@ async fn serve_pod(host: Arc<Host>, setup: PodSetup, channel: Channel) -> io::Re
 
 /// Runs one container. Its channel carries the launch, the start, any number of calls, and then the exit status.
 async fn serve_container(
+    host: Arc<Host>,
     pod: Arc<LocalPod>,
     account: Arc<PodAccount>,
     ip: IpAddr,
     channel: Channel,
 ) -> io::Result<()> {
-    let (launch, mut descriptors) = channel.receive(UNLIMITED).await?;
+    let (Create { launch, evicts_code }, mut descriptors) = channel.receive(UNLIMITED).await?;
     let net = PodNet::remote(last_channel(&mut descriptors)?, ip, account.budget().clone());
     let created = off_thread(pod.create(launch, net)).await?;
+    if evicts_code {
+        host.programs().evict_unused();
+    }
     let created = acknowledge(&channel, created).await?;
 
-    let (Start { limits, telemetry }, mut descriptors) = channel.receive(UNLIMITED).await?;
+    let (Start { limits, is_run, has_log, telemetry }, mut descriptors) = channel.receive(UNLIMITED).await?;
     let telemetry = match telemetry {
         Some(settings) => ContainerTelemetry::remote(settings, last_channel(&mut descriptors)?),
         None => ContainerTelemetry::default(),
     };
+    let log = has_log.then(|| last_descriptor(&mut descriptors)).transpose()?.map(File::from);
+    let run = is_run.then(|| last_descriptor(&mut descriptors)).transpose()?;
+    let run = run.map(|channel| RunDescriptors { channel, log });
     let signals = Signals::default();
-    let options = StartOptions { limits, signals: signals.clone(), telemetry };
-    let started = off_thread(async { created.start(options).await }).await?;
+    let options = StartOptions { limits, signals: signals.clone(), telemetry, run };
+    // A run opens neither a log nor a port.
+    let start = async { created.start(options).await };
+    let started = if is_run { start.await } else { off_thread(start).await? };
     let Started { container, mut exit } = acknowledge(&channel, started).await?;
 
     let serve = |call| Box::pin(serve_container_call(Arc::clone(&container), signals.clone(), call)) as _;
@@ -210,5 +220,9 @@ async fn acknowledge<T>(call: &Channel, result: Result<T, ContainerError>) -> io
 }
 
 fn last_channel(descriptors: &mut Vec<OwnedFd>) -> io::Result<Channel> {
-    descriptors.pop().map(Channel::from).ok_or_else(|| io::Error::other("a descriptor is missing"))
+    last_descriptor(descriptors).map(Channel::from)
+}
+
+fn last_descriptor(descriptors: &mut Vec<OwnedFd>) -> io::Result<OwnedFd> {
+    descriptors.pop().ok_or_else(|| io::Error::other("a descriptor is missing"))
 }

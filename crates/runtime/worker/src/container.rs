@@ -1,7 +1,7 @@
 //! The node's proxy of a container in a worker. It holds the container's access to files and the network.
 
 use std::io;
-use std::os::fd::AsFd as _;
+use std::os::fd::{AsFd as _, BorrowedFd, OwnedFd};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -12,7 +12,7 @@ use coracle_containers::backend::{
     Started,
 };
 use coracle_containers::error::ContainerError;
-use coracle_containers::mounts::ResolvedSource;
+use coracle_containers::mounts::{ResolvedSource, remove_layer};
 use coracle_containers::streaming::{CommandSession, Framing, RequestedStreams};
 use coracle_file_broker::{Access, Grant, Grants};
 use coracle_pod_network::{BoxIo, PodNet};
@@ -25,11 +25,11 @@ use futures::future::BoxFuture;
 use serde::de::DeserializeOwned;
 use tokio::io::AsyncWriteExt as _;
 use tokio::time::{sleep, timeout};
-use tokio_util::sync::CancellationToken;
+use tokio_util::sync::{CancellationToken, DropGuard};
 use tokio_util::task::AbortOnDropHandle;
 
 use crate::process::{ContainerEntry, PodEntry, STATS_TIMEOUT, WorkerProcess, channel_error};
-use crate::protocol::{ContainerCall, MESSAGE_BYTES_MAX, Reply, Start};
+use crate::protocol::{ContainerCall, Create, MESSAGE_BYTES_MAX, Reply, Start};
 
 /// How long a worker can still close the databases and send the telemetry of a container that has exited.
 const CLEANUP_TIMEOUT: Duration = Duration::from_secs(2);
@@ -42,6 +42,8 @@ struct Created {
     network: AbortOnDropHandle<()>,
     grants: Vec<Grant>,
     upper_dir: PathBuf,
+    /// Canceled when `container` is dropped.
+    dropped: CancellationToken,
 }
 
 struct RemoteContainer {
@@ -51,6 +53,7 @@ struct RemoteContainer {
     channel: Channel,
     /// Canceled when the worker has reported the exit.
     exited: CancellationToken,
+    _dropped: DropGuard,
 }
 
 /// Creates a container on a new `channel` of its pod.
@@ -62,7 +65,10 @@ pub(crate) async fn create(
     net: PodNet,
 ) -> Result<Box<dyn CreatedContainer>, ContainerError> {
     // The worker requests code and files while it creates the container, so it needs access to them first.
-    pod.modules.lock().extend(launch.image.modules.iter().map(|module| module.digest));
+    let evicts_code = pod.add_modules(&launch);
+    if evicts_code {
+        process.release_code();
+    }
     let resources = launch.config.linux.as_ref().and_then(|linux| linux.resources.as_ref());
     pod.oom_score_adj.store(resources.map_or(0, |resources| resources.oom_score_adj), Ordering::Relaxed);
     let grants = grant_files(&process.grants, &launch);
@@ -70,11 +76,16 @@ pub(crate) async fn create(
     // The pod network stays in the node. The worker makes its socket calls over this channel.
     let (near, far) = Channel::pair().map_err(channel_error)?;
     let network = AbortOnDropHandle::new(process.spawn_service(net.serve(near)));
-    process.exchange::<()>(&channel, &launch, &[far.as_fd()]).await?;
+    let request = Create { launch, evicts_code };
+    process.exchange::<()>(&channel, &request, &[far.as_fd()]).await?;
 
-    let entry = Arc::new(ContainerEntry { log_path: launch.log_path, cpu: Default::default() });
-    let container = RemoteContainer { process, pod, entry, channel, exited: CancellationToken::new() };
-    Ok(Box::new(Created { container, network, grants, upper_dir: launch.upper_dir }))
+    let Launch { log_path, upper_dir, .. } = request.launch;
+    let entry = Arc::new(ContainerEntry { log_path, cpu: Default::default() });
+    let exited = CancellationToken::new();
+    let dropped = CancellationToken::new();
+    let container =
+        RemoteContainer { process, pod, entry, channel, exited, _dropped: dropped.clone().drop_guard() };
+    Ok(Box::new(Created { container, network, grants, upper_dir, dropped }))
 }
 
 fn grant_files(grants: &Grants, launch: &Launch) -> Vec<Grant> {
@@ -105,9 +116,10 @@ fn grant_files(grants: &Grants, launch: &Launch) -> Vec<Grant> {
 
 impl CreatedContainer for Created {
     fn start(self: Box<Self>, options: StartOptions) -> BoxFuture<'static, Result<Started, ContainerError>> {
-        let Self { container, network, grants, upper_dir } = *self;
+        let Self { container, network, grants, upper_dir, dropped } = *self;
         let container = Arc::new(container);
         let signals = options.signals.clone();
+        let is_run = options.run.is_some();
         Box::pin(async move {
             let relay = container.start(options).await?;
             let running = Arc::clone(&container);
@@ -119,10 +131,14 @@ impl CreatedContainer for Created {
 
                 let worker_exited = container.process.exited.clone();
                 tokio::spawn(async move {
+                    // A run sends its output files after it has exited.
+                    if is_run {
+                        dropped.cancelled().await;
+                    }
                     worker_exited.run_until_cancelled(sleep(CLEANUP_TIMEOUT)).await;
                     drop((grants, relay));
                     // Usually the worker has done this. It is tried again when the container is removed.
-                    tokio::task::spawn_blocking(move || coracle_util::fs::remove_tree(&upper_dir));
+                    remove_layer(upper_dir);
                 });
                 outcome
             };
@@ -136,18 +152,27 @@ impl RemoteContainer {
     async fn start(&self, options: StartOptions) -> Result<Option<AbortOnDropHandle<()>>, ContainerError> {
         *self.entry.cpu.lock() = (&options.limits).into();
         // Registered first, since the node opens log files only for the containers that it knows.
-        self.pod.containers.lock().push(Arc::downgrade(&self.entry));
+        self.pod.add_container(&self.entry);
 
-        let mut start = Start { limits: options.limits, telemetry: None };
-        let Some(relay) = options.telemetry.relay().map_err(channel_error)? else {
-            self.process.exchange::<()>(&self.channel, &start, &[]).await?;
-            return Ok(None);
-        };
+        let StartOptions { limits, telemetry, run, .. } = options;
+        let has_log = run.as_ref().is_some_and(|run| run.log.is_some());
+        let mut start = Start { limits, is_run: run.is_some(), has_log, telemetry: None };
+        let mut sent: Vec<OwnedFd> = Vec::new();
+        if let Some(run) = run {
+            sent.push(run.channel);
+            sent.extend(run.log.map(OwnedFd::from));
+        }
 
-        start.telemetry = Some(relay.settings);
-        let task = AbortOnDropHandle::new(self.process.spawn_service(relay.serve));
-        self.process.exchange::<()>(&self.channel, &start, &[relay.socket.as_fd()]).await?;
-        Ok(Some(task))
+        let mut task = None;
+        if let Some(relay) = telemetry.relay().map_err(channel_error)? {
+            start.telemetry = Some(relay.settings);
+            sent.push(relay.socket);
+            task = Some(AbortOnDropHandle::new(self.process.spawn_service(relay.serve)));
+        }
+
+        let descriptors: Vec<BorrowedFd<'_>> = sent.iter().map(OwnedFd::as_fd).collect();
+        self.process.exchange::<()>(&self.channel, &start, &descriptors).await?;
+        Ok(task)
     }
 
     /// Forwards signals until the container or its worker exits.
@@ -223,7 +248,7 @@ impl RunningContainer for RemoteContainer {
         Box::pin(async {
             let mut usage = timeout(STATS_TIMEOUT, call).await.ok()??.clamped();
             // The node shows the module's details to the pod's owner.
-            usage.program.take_if(|program| !self.pod.modules.lock().contains(&program.module));
+            usage.program.take_if(|program| !self.pod.has_module(&program.module));
             Some(usage)
         })
     }

@@ -8,11 +8,12 @@ use std::sync::atomic::AtomicI64;
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
-use coracle_containers::backend::{ContainerLimits, PodParts};
+use coracle_containers::backend::{ContainerLimits, Launch, PodParts, RUN_IMAGES_MAX};
 use coracle_containers::error::ContainerError;
 use coracle_file_broker::Grants;
 use coracle_images::Digest;
 use coracle_util::ipc::{Channel, is_violation};
+use coracle_util::lru::{self, LruCache};
 use coracle_wasi::account::BudgetUsage;
 use coracle_wasi::exit::{Exit, KILLED};
 use futures::future::BoxFuture;
@@ -65,9 +66,11 @@ pub(crate) struct PodEntry {
     pub(crate) parts: Arc<PodParts>,
     /// The modules of its containers' images.
     pub(crate) modules: Mutex<HashSet<Digest>>,
+    /// The same for its latest runs, by image. There can be a different image for each run.
+    run_modules: Mutex<LruCache<Digest, Vec<Digest>>>,
     /// That of its newest container, which reflects its QoS class.
     pub(crate) oom_score_adj: AtomicI64,
-    pub(crate) containers: Mutex<Vec<Weak<ContainerEntry>>>,
+    containers: Mutex<Vec<Weak<ContainerEntry>>>,
 }
 
 /// A container that has started and not exited.
@@ -118,6 +121,7 @@ impl WorkerProcess {
             parts,
             oom_score_adj: 0.into(),
             modules: Mutex::default(),
+            run_modules: Mutex::new(lru::new(RUN_IMAGES_MAX)),
             containers: Mutex::default(),
         });
         self.pods.lock().push(Arc::downgrade(&entry));
@@ -135,7 +139,7 @@ impl WorkerProcess {
     /// Releases the code that no remaining pod can run.
     pub(crate) fn release_code(&self) {
         let pods = self.pods();
-        self.code.lock().retain(|module, _| pods.iter().any(|pod| pod.modules.lock().contains(module)));
+        self.code.lock().retain(|module, _| pods.iter().any(|pod| pod.has_module(module)));
     }
 
     /// Kills the process. Its containers report the first failure.
@@ -243,6 +247,32 @@ impl WorkerProcess {
 impl PodEntry {
     pub(crate) fn containers(&self) -> Vec<Arc<ContainerEntry>> {
         live(&self.containers)
+    }
+
+    /// Adds a container until it is dropped.
+    pub(crate) fn add_container(&self, entry: &Arc<ContainerEntry>) {
+        let mut containers = self.containers.lock();
+        containers.retain(|container| container.strong_count() > 0);
+        containers.push(Arc::downgrade(entry));
+    }
+
+    /// Lets the worker load the modules of a container. Returns whether they have displaced those of an earlier run.
+    pub(crate) fn add_modules(&self, launch: &Launch) -> bool {
+        let modules = launch.image.modules.iter().map(|module| module.digest);
+        if launch.run.is_none() {
+            self.modules.lock().extend(modules);
+            return false;
+        }
+
+        let mut run_modules = self.run_modules.lock();
+        let was_full = run_modules.len() == RUN_IMAGES_MAX;
+        let is_new = run_modules.insert(launch.image.id, modules.collect()).is_none();
+        was_full && is_new
+    }
+
+    pub(crate) fn has_module(&self, module: &Digest) -> bool {
+        self.modules.lock().contains(module)
+            || self.run_modules.lock().iter().any(|(_, modules)| modules.contains(module))
     }
 }
 

@@ -7,7 +7,8 @@
 //! |---|---|---|
 //! | the worker's standard input | [`Init`], then it dials [`WorkerCall`]s | nothing |
 //! | a pod | it dials containers | nothing; it closes the channel when the pod's host calls have ended |
-//! | a container | a `Launch` with the network's channel, [`Start`], then it dials [`ContainerCall`]s | a [`Reply`] to each of the two, then the exit status and usage |
+//! | a container | [`Create`], [`Start`], then it dials [`ContainerCall`]s | a [`Reply`] to each of the two, then the exit status and usage |
+//! | a run | see [`coracle_wasi::run`] | |
 //! | the node's services | nothing | it dials [`NodeCall`]s |
 
 use std::net::IpAddr;
@@ -15,7 +16,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use coracle_confinement::Level;
-use coracle_containers::backend::{ContainerLimits, SessionKind, protobuf};
+use coracle_containers::backend::{ContainerLimits, Launch, SessionKind, protobuf};
 use coracle_containers::databases::DatabaseJob;
 use coracle_containers::error::ContainerError;
 use coracle_containers::streaming::RequestedStreams;
@@ -72,10 +73,23 @@ pub(crate) struct PodSetup {
     pub(crate) has_cluster: bool,
 }
 
+/// Has one descriptor: the channel of the container's network.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct Create {
+    pub(crate) launch: Launch,
+    /// Whether the node has released code, which the worker must then unmap.
+    pub(crate) evicts_code: bool,
+}
+
+/// The descriptors are in the order of the fields.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct Start {
     pub(crate) limits: ContainerLimits,
-    /// If set, the message has the descriptor of the relay.
+    /// If set, the message has the channel of a run.
+    pub(crate) is_run: bool,
+    /// If set, it has the log file of that run.
+    pub(crate) has_log: bool,
+    /// If set, it has the descriptor of the relay.
     pub(crate) telemetry: Option<RelaySettings>,
 }
 

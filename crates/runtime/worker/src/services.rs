@@ -81,7 +81,7 @@ impl Services {
     }
 
     fn loader(&self, module: &Digest) -> Result<CodeLoader, String> {
-        let pod = self.process.pods().into_iter().find(|pod| pod.modules.lock().contains(module));
+        let pod = self.process.pods().into_iter().find(|pod| pod.has_module(module));
         Ok(pod.ok_or(DENIED)?.parts.code.clone())
     }
 
@@ -177,7 +177,7 @@ mod tests {
         }));
         let container =
             Arc::new(ContainerEntry { log_path: Some("/logs/a".into()), cpu: Default::default() });
-        pod.containers.lock().push(Arc::downgrade(&container));
+        pod.add_container(&container);
         pod.modules.lock().insert(Digest::of(b"own"));
         let supervisor = Supervisor::shared().unwrap();
         let services = Services {
