@@ -9,6 +9,7 @@
 //! # How it fits together
 //!
 //! - `service` is the CRI gRPC layer; `node` implements its operations; `record` persists their state.
+//! - `node::runner` hosts the runs that servers start through `coracle.runs.v1.Runs`.
 //! - `image` resolves a container's module, arguments and environment; pulling is in `coracle-images`,
 //!   reached through `service::images`.
 //! - `isolation` selects where containers run: in this process, or in workers.

@@ -7,6 +7,7 @@
 //! <dir>/journal            what became of each sandbox and container, in order
 //! <dir>/files/<id>/        what a container has written
 //! <dir>/files/<id>.mount-0 a file that is mounted into it, under a second name
+//! <dir>/runs/              the output of runs, in files without names
 //! ```
 //!
 //! | bytes of an entry | content |
@@ -242,6 +243,11 @@ impl Records {
     /// The directory of a container's writable layer, created on its first write.
     pub(crate) fn files_dir(&self, id: &str) -> PathBuf {
         self.dir.join("files").join(id)
+    }
+
+    /// The directory for the output of runs, created on first use.
+    pub(crate) fn spool_dir(&self) -> PathBuf {
+        self.dir.join("runs")
     }
 
     /// Deletes the files of every container whose id `is_kept` rejects.

@@ -8,7 +8,8 @@ use coracle_containers::backend::Backend;
 use coracle_containers::host_container::HostCommandRunner;
 use coracle_containers::streaming::StreamingServer;
 use coracle_cri::databases::v1::databases_server::DatabasesServer;
-use coracle_cri::{Channel, Services};
+use coracle_cri::runs::v1::runs_server::RunsServer;
+use coracle_cri::{Channel, MESSAGE_BYTES_MAX, Services};
 use coracle_engine::HostError;
 use coracle_engine::code::Compilations;
 use coracle_host_interfaces::keyvalue::cluster::Transport;
@@ -24,7 +25,7 @@ use tonic::service::Routes;
 use crate::isolation::{ConfinementError, Isolation};
 use crate::node::{NodeRuntime, NodeSettings};
 use crate::record::{Records, StateError};
-use crate::service::{Cri, DatabaseService};
+use crate::service::{Cri, DatabaseService, RunService};
 
 /// How long to wait for guests to exit at shutdown.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(3);
@@ -118,8 +119,11 @@ impl Service {
             streaming: StreamingServer::new(stop.clone()),
             shutdown: stop.clone(),
         });
+        let runs =
+            RunsServer::new(RunService(Arc::clone(&cri.node))).max_decoding_message_size(MESSAGE_BYTES_MAX);
         let routes = coracle_cri::add_routes(node_network_routes(fabric), cri.clone(), cri.clone())
-            .add_service(DatabasesServer::new(DatabaseService::new(Arc::clone(&cri.node))));
+            .add_service(DatabasesServer::new(DatabaseService::new(Arc::clone(&cri.node))))
+            .add_service(runs);
         Ok(Self { socket: config.socket, cri, routes: routes.prepare(), stop, _metrics })
     }
 

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use coracle_containers::backend::{ContainerLimits, KILL_TIMEOUT, StartOptions, Started};
+use coracle_containers::error::ContainerError;
 use coracle_cri::runtime::v1::{
     ContainerConfig, ContainerEventType, LinuxContainerResources, PodSandboxConfig,
 };
@@ -14,6 +15,7 @@ use coracle_wasi::usage::Usage;
 
 use super::container::index_reference;
 use super::launch::{HostPaths, PreparedContainer};
+use super::runner::is_runner;
 use super::{Container, NodeError, NodeRuntime, OBJECTS_MAX, Phase, Sandbox, new_id, now_ns};
 use crate::record::ContainerRecord;
 
@@ -42,6 +44,9 @@ impl NodeRuntime {
             ..Default::default()
         };
         let (prepared, config) = if self.host_command_for(&config, &sandbox.config)?.is_some() {
+            if is_runner(&config) {
+                return Err(ContainerError::Runner("a host command cannot host runs").into());
+            }
             refuse_host_access(&config, self.allows_privileged)?;
             (None, config)
         } else {
@@ -57,16 +62,24 @@ impl NodeRuntime {
                 tracing::warn!(image = spec.user_specified_image, %error, "failed to retain a loaded image");
             }
 
-            // A failed preparation may already have created hard links to mounted files.
-            let mounts = config.mounts.len();
-            let prepared = self.prepare_container(&id, &image, &image_name, config, &sandbox).await;
-            let (prepared, config) = prepared.inspect_err(|_| self.records.remove_container(&id, mounts))?;
+            let (prepared, config) = if is_runner(&config) {
+                // Each run gets the defaults of its own image.
+                refuse_host_access(&config, self.allows_privileged)?;
+                (None, config)
+            } else {
+                // A failed preparation may already have created hard links to mounted files.
+                let mounts = config.mounts.len();
+                let prepared = self.prepare_container(&id, &image, &image_name, config, &sandbox).await;
+                let (prepared, config) =
+                    prepared.inspect_err(|_| self.records.remove_container(&id, mounts))?;
+                (Some(prepared), config)
+            };
 
             record.image_id = image.id.to_string();
             let index =
                 config.image.as_ref().and_then(|spec| index_reference(&image, &spec.user_specified_image));
             record.image_ref = index.or_else(|| image.repo_tags.first().cloned()).unwrap_or(image_name);
-            (Some(prepared), config)
+            (prepared, config)
         };
 
         // Persisted before it is listed, so that a kubelet never sees a container that a restart would forget.
@@ -149,6 +162,9 @@ impl NodeRuntime {
         if let Some(selected) = self.host_command_for(&container.config, &sandbox.config)? {
             return Ok(self.prepare_host_command(&selected, container, sandbox)?.start());
         }
+        if is_runner(&container.config) {
+            return self.start_runner(&container.id);
+        }
 
         let prepared = container.prepared.lock().take();
         let PreparedContainer { created, paths } = match prepared {
@@ -171,6 +187,7 @@ impl NodeRuntime {
             limits: update_limits(container, sandbox),
             signals: container.signals.clone(),
             telemetry,
+            run: None,
         };
         *container.paths.lock() = paths;
         Ok(created.start(options).await?)
@@ -363,7 +380,7 @@ impl Drop for ExitGuard {
 }
 
 /// Applies a container's limits to its pod, and returns both for the backend.
-fn update_limits(container: &Container, sandbox: &Sandbox) -> ContainerLimits {
+pub(super) fn update_limits(container: &Container, sandbox: &Sandbox) -> ContainerLimits {
     ContainerLimits {
         pod_memory_sum: sandbox.update_memory_limit(),
         resources: container.resources.lock().clone(),

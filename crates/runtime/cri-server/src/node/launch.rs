@@ -31,6 +31,13 @@ pub(super) struct HostPaths {
     writable: Vec<PathBuf>,
 }
 
+/// An image that containers can be created from. Its files stay on disk while this exists.
+pub(super) struct LoadedImage {
+    found: Image,
+    guest: GuestImage,
+    is_builtin: bool,
+}
+
 impl NodeRuntime {
     /// Prepares container `id` from `image`, requested as `name`. Also returns the configuration with the
     /// image's defaults applied. Host files that it needs go next to the container's directory.
@@ -44,57 +51,91 @@ impl NodeRuntime {
     ) -> Result<(PreparedContainer, ContainerConfig), NodeError> {
         refuse_host_access(&config, self.allows_privileged)?;
 
-        let unusable = |error: ReadError| ContainerError::Program {
-            image: name.to_owned(),
-            source: Arc::new(error.into()),
-        };
-        let found = self.images.image(image).map_err(unusable)?;
+        // A worker can use neither the image store nor host paths, so the node resolves both for it.
+        let image = self.load_image(image, name, &config)?;
+        let mounts = self.resolve_mounts(id, &config, sandbox)?;
+        let paths = HostPaths::new(&image, &mounts);
+
+        let launch = self.new_launch(id, &image, config, mounts, sandbox)?;
+        let config = launch.config.clone();
+        let created = self.create_guest(launch, sandbox).await?;
+        Ok((PreparedContainer { created, paths }, config))
+    }
+
+    /// Opens an image. Messages call it `name`, unless `config` has the name that the user specified.
+    pub(super) fn load_image(
+        &self,
+        image: &ImageInfo,
+        name: &str,
+        config: &ContainerConfig,
+    ) -> Result<LoadedImage, NodeError> {
+        let found = self.images.image(image).map_err(|error| unusable(name, error))?;
+        let named = config.image.as_ref().map(|image| image.user_specified_image.as_str());
+        let guest = self.guest_image(&found, named.filter(|named| !named.is_empty()).unwrap_or(name))?;
+        Ok(LoadedImage { found, guest, is_builtin: image.builtin })
+    }
+
+    /// Selects the program of container `id`, and applies the image's defaults.
+    pub(super) fn new_launch(
+        &self,
+        id: &str,
+        image: &LoadedImage,
+        config: ContainerConfig,
+        mounts: Vec<ResolvedMount>,
+        sandbox: &Sandbox,
+    ) -> Result<Launch, NodeError> {
+        let found = &image.found;
         let (main, config) = match &found.spin {
             Some(manifest) => {
-                (MainSource::Spin(self.images.module(manifest).map_err(unusable)?.into()), config)
+                let manifest =
+                    self.images.module(manifest).map_err(|error| unusable(&image.guest.name, error))?;
+                (MainSource::Spin(manifest.into()), config)
             }
             None => {
-                let ResolvedConfig { source, config } = image::resolve_config(&found, config)?;
+                let ResolvedConfig { source, config } = image::resolve_config(found, config)?;
                 // Clients exec into a built-in server as soon as it runs, and could time out while its toolbox is
                 // compiled. An image with an entry point, such as pause, is not expected to have tools.
-                let has_tools = image.builtin && found.run.entrypoint().is_none();
+                let has_tools = image.is_builtin && found.run.entrypoint().is_none();
                 let first = found.modules.first().map(|module| module.digest);
                 let tools = first.filter(|first| has_tools && *first != source.module);
                 (MainSource::Program { source, tools }, config)
             }
         };
 
-        // A worker can use neither the image store nor host paths, so the node resolves both for it.
-        let mounts = self.resolve_mounts(id, &config, sandbox)?;
-        let paths = HostPaths::new(&found, &mounts);
-        let named = config.image.as_ref().map(|image| image.user_specified_image.as_str());
-        let launch = Launch {
-            image: self.guest_image(found, named.filter(|named| !named.is_empty()).unwrap_or(name))?,
+        Ok(Launch {
+            image: image.guest.clone(),
             main,
             mounts,
             upper_dir: self.records.files_dir(id),
             log_path: log_path(&sandbox.config, Some(&config)),
             ca_bundle: files::node_ca_bundle(),
-            config: config.clone(),
-        };
+            config,
+            run: None,
+        })
+    }
 
+    /// Creates a container in the sandbox's pod, with the network that the pod may use.
+    pub(super) async fn create_guest(
+        self: &Arc<Self>,
+        launch: Launch,
+        sandbox: &Sandbox,
+    ) -> Result<Box<dyn CreatedContainer>, NodeError> {
         let net = match network_access(&sandbox.config)? {
             NetworkAccess::Pod => sandbox.net()?,
             NetworkAccess::Hosts(hosts) => sandbox.net()?.with_allowed_hosts(hosts),
             NetworkAccess::None => PodNet::isolated()?,
         };
         let net = net.with_traffic_counter(Arc::clone(&sandbox.account.traffic)).for_container();
-        let created = sandbox.pod(|| self.new_pod(sandbox))?.create(launch, net).await?;
-        Ok((PreparedContainer { created, paths }, config))
+        Ok(sandbox.pod(|| self.new_pod(sandbox))?.create(launch, net).await?)
     }
 
-    fn guest_image(&self, image: Image, name: &str) -> Result<GuestImage, SpecError> {
-        let root = image.root.map(|root| root.path().canonicalize()).transpose();
+    fn guest_image(&self, image: &Image, name: &str) -> Result<GuestImage, SpecError> {
+        let root = image.root.as_ref().map(|root| root.path().canonicalize()).transpose();
         let builtin = self.images.builtin_entries(&image.id).iter();
         Ok(GuestImage {
             id: image.id,
             name: name.to_owned(),
-            modules: image.modules,
+            modules: image.modules.clone(),
             is_root_owned: image
                 .run
                 .labels()
@@ -128,6 +169,18 @@ impl NodeRuntime {
         })
     }
 
+    /// Looks up an image. One that is corrupt beyond repair counts as absent, so that it is pulled again.
+    pub(crate) async fn resolve_intact(&self, name: &str) -> Option<ImageInfo> {
+        let store = self.images.clone();
+        let image = store.resolve(name)?;
+        if store.is_verified(&image) {
+            return Some(image);
+        }
+        // Fails only on a panic or at shutdown.
+        let _ = tokio::task::spawn_blocking(move || coracle_images::verify(&store, &image)).await;
+        self.images.resolve(name)
+    }
+
     /// Looks up an existing container's image; fails if it has been removed since.
     pub(super) fn image_of(&self, container: &Container) -> Result<ImageInfo, NodeError> {
         let found = self.images.resolve(&container.image_id);
@@ -157,8 +210,8 @@ impl NodeRuntime {
 }
 
 impl HostPaths {
-    fn new(image: &Image, mounts: &[ResolvedMount]) -> Self {
-        let mut paths = Self { images: image.root.iter().cloned().collect(), writable: Vec::new() };
+    pub(super) fn new(image: &LoadedImage, mounts: &[ResolvedMount]) -> Self {
+        let mut paths = Self { images: image.found.root.iter().cloned().collect(), writable: Vec::new() };
         for mount in mounts {
             match &mount.source {
                 ResolvedSource::Image { lock, .. } => paths.images.extend(lock.clone()),
@@ -168,4 +221,8 @@ impl HostPaths {
         }
         paths
     }
+}
+
+fn unusable(image: &str, error: ReadError) -> ContainerError {
+    ContainerError::Program { image: image.to_owned(), source: Arc::new(error.into()) }
 }

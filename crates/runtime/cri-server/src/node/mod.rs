@@ -7,6 +7,7 @@ mod events;
 mod host_commands;
 mod launch;
 mod restore;
+mod runner;
 mod sandbox;
 mod sandboxes;
 
@@ -29,6 +30,7 @@ use parking_lot::{Mutex, RwLock};
 pub(crate) use container::{Container, Phase};
 pub(crate) use containers::log_path;
 pub(crate) use events::Events;
+pub(crate) use runner::EventStream;
 pub(crate) use sandbox::Sandbox;
 
 use crate::error::NodeError;
@@ -57,6 +59,8 @@ pub(crate) struct NodeRuntime {
     /// Sandbox ids by name, including names reserved by a creation in progress.
     names: Mutex<HashMap<String, String>>,
     containers: RwLock<BTreeMap<String, Arc<Container>>>,
+    /// By container ID. They outlive their containers.
+    runners: Mutex<HashMap<String, Arc<runner::Runner>>>,
 }
 
 /// The parts of the runtime's configuration that apply to containers.
@@ -93,6 +97,7 @@ impl NodeRuntime {
             sandboxes: RwLock::default(),
             names: Mutex::default(),
             containers: RwLock::default(),
+            runners: Mutex::default(),
         });
         node.restore();
         node

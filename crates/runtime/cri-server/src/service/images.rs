@@ -22,18 +22,6 @@ use crate::node::now_ns;
 const POD_NAMESPACE: &str = "io.kubernetes.pod.namespace";
 
 impl Cri {
-    /// Looks up an image. One that is corrupt beyond repair counts as absent, so that it is pulled again.
-    async fn resolve_intact(&self, name: &str) -> Option<ImageInfo> {
-        let store = self.node.images.clone();
-        let image = store.resolve(name)?;
-        if store.is_verified(&image) {
-            return Some(image);
-        }
-        // Fails only on a panic or at shutdown.
-        let _ = tokio::task::spawn_blocking(move || coracle_images::verify(&store, &image)).await;
-        self.node.images.resolve(name)
-    }
-
     fn images(&self, filter: Option<cri::ImageFilter>) -> Vec<cri::Image> {
         let store = &self.node.images;
         let requested = filter.and_then(|filter| filter.image).unwrap_or_default().image;
@@ -83,7 +71,7 @@ impl ImageService for Cri {
         let compile_for =
             request.image.as_ref().and_then(|image| image.annotations.get(COMPILE_FOR)).cloned();
         let name = image_name(request.image)?;
-        let mut found = self.resolve_intact(&name).await;
+        let mut found = self.node.resolve_intact(&name).await;
         let mut spec = None;
         if let Some(namespace) = namespace {
             found = self.node.images.resolve_for(&name, &namespace);
@@ -118,7 +106,7 @@ impl ImageService for Cri {
         }
         let credentials = credentials(request.auth.unwrap_or_default(), &name)?;
         let purpose = if is_volume { Purpose::Files } else { Purpose::Run };
-        self.resolve_intact(&name).await;
+        self.node.resolve_intact(&name).await;
         let namespace = pod.map_or("", |pod| &pod.namespace);
         let pulled = self.node.puller.pull_for(namespace, &name, &credentials, purpose).await;
         let image = pulled.map_err(|error| pull_status(&error))?;
@@ -138,7 +126,9 @@ impl ImageService for Cri {
             // The files of a mounted image would stay on disk, without counting against any namespace.
             let user = self.node.containers().into_iter().find(|container| {
                 !container.has_ended()
-                    && (container.image_id == id || mounted_images(&container.config).any(is_image))
+                    && (container.image_id == id
+                        || mounted_images(&container.config).any(is_image)
+                        || self.node.image_of_runs(&container.id).as_deref().is_some_and(is_image))
             });
             if let Some(user) = user {
                 let message = format!("image {name} is in use by container {}", user.id);

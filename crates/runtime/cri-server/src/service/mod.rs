@@ -5,6 +5,7 @@ mod databases;
 mod filter;
 mod images;
 mod module;
+mod runs;
 mod runtime;
 mod stats;
 mod streams;
@@ -21,6 +22,7 @@ use tokio_util::sync::CancellationToken;
 use tonic::Status;
 
 pub(crate) use self::databases::DatabaseService;
+pub(crate) use self::runs::RunService;
 use crate::node::NodeRuntime;
 
 /// Items in one message of a streamed list.

@@ -19,6 +19,7 @@ mod permissions;
 mod profile;
 mod restart;
 mod reuse;
+mod runs;
 mod serving;
 mod shell;
 mod soak;
