@@ -73,8 +73,20 @@ impl Limits {
         ..Self::BASE
     };
 
-    /// The kubelet API. The timeout is generous enough for a poor link.
-    pub const KUBELET: Self = Self { head_timeout: Duration::from_secs(30), ..Self::BASE };
+    /// The kubelet API. The timeouts are generous enough for a poor link.
+    ///
+    /// A server has a stream for each of its runs on the node. The connection's window covers those of all streams, so
+    /// that one whose input is not being read cannot block the others.
+    pub const KUBELET: Self = Self {
+        head_timeout: Duration::from_secs(30),
+        streams: 8000,
+        early_resets: 8000,
+        stream_window_bytes: 256 << 10,
+        connection_window_bytes: 8000 * (256 << 10),
+        ping_interval: Some(Duration::from_secs(60)),
+        ping_timeout: Duration::from_secs(60),
+        ..Self::BASE
+    };
 
     /// Clients of the kubelet API without an authorized certificate. They can only read, with a bearer token.
     pub const KUBELET_UNAUTHORIZED: Self = Self {
@@ -82,7 +94,8 @@ impl Limits {
         streams: 8,
         stream_window_bytes: 64 << 10,
         connection_window_bytes: 64 << 10,
-        ..Self::KUBELET
+        head_timeout: Self::KUBELET.head_timeout,
+        ..Self::BASE
     };
 
     /// A `wasi:http` component.

@@ -202,6 +202,14 @@ pub(crate) fn container_config(
     }
 }
 
+/// The annotation that makes the runtime host runs in a container, which is the first regular one of a runner pod.
+pub(crate) fn runner_annotation(pod: &Pod, container: &str) -> Option<(String, String)> {
+    let (name, value) = coracle_cri::runs::ENTRY;
+    let is_first = pod.spec.as_ref()?.containers.first()?.name == container;
+    let is_runner = is_first && coracle_objects::object::annotation(&pod.metadata, name) == Some(value);
+    is_runner.then(|| (name.to_owned(), value.to_owned()))
+}
+
 /// The annotation that marks these mounts as files that are never replaced.
 fn lasting_files(mounts: &[cri::Mount]) -> Option<(String, String)> {
     let paths: Vec<&str> = mounts.iter().map(|mount| mount.container_path.as_str()).collect();
@@ -394,6 +402,20 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+
+    #[test]
+    fn only_the_first_container_of_a_runner_pod_hosts_runs() {
+        let mut pod: Pod = serde_json::from_value(json!({
+            "metadata": {"annotations": {"runtime.coracle.dev/entry": "runs"}},
+            "spec": {"initContainers": [{"name": "init"}], "containers": [{"name": "job"}, {"name": "proxy"}]},
+        }))
+        .unwrap();
+        let is_runner = ["init", "job", "proxy"].map(|name| runner_annotation(&pod, name).is_some());
+        assert_eq!(is_runner, [false, true, false]);
+
+        pod.metadata.annotations = None;
+        assert_eq!(runner_annotation(&pod, "job"), None);
+    }
 
     #[test]
     fn limits_become_quota_shares_and_bytes() {

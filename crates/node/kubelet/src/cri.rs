@@ -110,6 +110,7 @@ pub(crate) struct Runtime {
     images: Arc<coracle_cri::Images>,
     network: Arc<NodeNetworkClient<Channel>>,
     databases: Arc<DatabasesClient<Channel>>,
+    channel: Arc<Channel>,
     creations: Arc<Turns>,
     pub(crate) pulls: Arc<PullQueue>,
     has_machine: bool,
@@ -124,7 +125,8 @@ impl Runtime {
             runtime: services.runtime,
             images: services.images,
             databases: Arc::new(DatabasesClient::new(services.network.clone())),
-            network: Arc::new(NodeNetworkClient::new(services.network)),
+            network: Arc::new(NodeNetworkClient::new(services.network.clone())),
+            channel: Arc::new(services.network),
             // A namespace whose worker hangs must leave turns for the others.
             creations: Arc::new(Turns::new(CONCURRENT_CREATES_MAX, CONCURRENT_CREATES_MAX / 2)),
             pulls: Arc::default(),
@@ -159,6 +161,11 @@ impl Runtime {
     /// The node network API on the same socket; other runtimes do not offer it.
     pub(crate) fn network(&self) -> NodeNetworkClient<Channel> {
         (*self.network).clone()
+    }
+
+    /// The channel to the services that only Coracle's runtime offers, for calls that the kubelet passes on.
+    pub(crate) fn channel(&self) -> Channel {
+        (*self.channel).clone()
     }
 
     /// Runs an operation on a volume's SQLite database. Other runtimes do not offer this.

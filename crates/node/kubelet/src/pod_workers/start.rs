@@ -180,6 +180,7 @@ pub(super) async fn create(
         environment,
     };
     let mut config = convert::container_config(&entry.id, spec, container, input);
+    config.annotations.extend(convert::runner_annotation(&state.pod, name));
     config.annotations.extend(mounts.annotations);
     config.annotations.extend(mounts.limits.into_annotation());
     if let Some(resources) = config.linux.as_mut().and_then(|linux| linux.resources.as_mut()) {

@@ -1,4 +1,5 @@
-//! The node API: container logs, commands in containers, streams into the pods' network, pods and health, over mutual TLS.
+//! The node API: container logs, commands in containers, runs, streams into the pods' network, pods and health, over
+//! mutual TLS.
 //!
 //! Clients must present a certificate from the cluster CA that names the API server or an administrator, or
 //! a bearer token that [`tokens`] accepts. All other requests are rejected before they reach a handler.
@@ -11,6 +12,7 @@ mod local;
 mod log_files;
 mod modules;
 mod monitoring;
+mod runs;
 mod stores;
 mod streams;
 mod tokens;
@@ -127,6 +129,8 @@ impl Server {
         let offered = async { self.incoming.as_mut()?.recv().await };
         tokio::select! {
             Some((socket, from)) = accepted => {
+                // The small events of a run must not wait for an acknowledgment. This fails only on a closed socket.
+                let _ = socket.with_stream(|stream| stream.set_nodelay(true));
                 let direct = (socket.ticket().clone(), from.ip());
                 (Box::new(socket) as BoxIo, Some(direct))
             }
@@ -211,6 +215,7 @@ fn router(host: Arc<Host>) -> Router {
         .route("/exec/{*container}", get(streams::exec).post(streams::exec))
         .route("/attach/{*container}", get(streams::attach).post(streams::attach))
         .route("/portForward/{*pod}", get(streams::port_forward).post(streams::port_forward))
+        .route(runs::PATH, post(runs::forward).with_state(host.runtime.channel()))
         .layer(middleware::from_fn_with_state(reviewer, authorize))
         .with_state(host)
 }

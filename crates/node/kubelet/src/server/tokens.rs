@@ -170,6 +170,7 @@ mod tests {
     fn tokens_reach_only_endpoints_that_read() {
         assert_eq!(subresources(&Method::GET, "/metrics/cadvisor"), ["metrics"]);
         assert!(subresources(&Method::POST, "/metrics").is_empty());
+        assert!(subresources(&Method::POST, "/coracle.runs.v1.Runs/Start").is_empty());
         for path in ["/exec/a/b/c", "/connect/a/1", "/volumes/metrics", "//metrics", "/stores", "/traffic"] {
             assert!(subresources(&Method::GET, path).is_empty(), "{path}");
         }
