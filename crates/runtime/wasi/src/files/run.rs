@@ -65,8 +65,8 @@ impl ContainerFs {
         })
     }
 
-    /// Deletes the container's own files, and releases their storage and memory, even if other handles remain. Blocks if
-    /// the container has written any.
+    /// Deletes the container's own files, and releases their storage and memory, even if clones of this handle remain.
+    /// Blocks if the container has written any.
     pub(crate) fn clear(&self) {
         if let Ok(top) = self.top() {
             top.clear_tree();

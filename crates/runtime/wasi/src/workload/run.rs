@@ -66,9 +66,10 @@ impl Workload {
         }
 
         // The next run has the same limits, so it must not start while this one still uses them.
-        self.account().wait_until_idle().await;
+        let account = Arc::clone(&self.process.account);
         let files = self.files.clone();
         drop(self);
+        account.wait_until_idle().await;
         if files.used_bytes() == 0 {
             files.clear();
         } else {

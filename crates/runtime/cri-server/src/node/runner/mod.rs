@@ -3,7 +3,7 @@
 //! | module | purpose |
 //! |---|---|
 //! | `plan` | decides which attempts execute, and what their exits mean |
-//! | `executor` | the runner's main task, which turns each attempt into a container that is neither listed nor recorded |
+//! | `executor` | the main task, which turns each attempt into a container that is neither listed nor recorded |
 //! | `transfer` | exchanges the input and output with that container |
 //! | `attempt` | holds the events for followers |
 //!
