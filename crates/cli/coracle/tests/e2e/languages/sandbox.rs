@@ -34,7 +34,7 @@ struct Scripts {
     random: &'static str,
     /// Runs until it is stopped.
     endless: &'static str,
-    /// Scripts that exit with code 1, each with a part of its standard error. The last one requests the service `hello`.
+    /// Scripts that exit with code 1, each with a part of its standard error. The last one requests `hello`.
     failures: [(&'static str, &'static str); 3],
 }
 

@@ -1,7 +1,7 @@
 //! Creates a project in each language, builds it with the real toolchain, and sends requests to it.
 //!
-//! These tests run by default, so each deploys a template only once. Large modules get a dedicated cluster, because compiling them
-//! would delay the pods of other tests. A sandbox has the same interpreter as a service, so it shares that cluster.
+//! These tests run by default, so each deploys a template only once. Large modules get a dedicated cluster, because
+//! compiling them would delay the pods of other tests. A sandbox shares the cluster and the interpreter of a service.
 
 use std::process::Command;
 
