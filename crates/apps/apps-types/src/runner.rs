@@ -16,7 +16,7 @@ pub const POOL_LABEL: &str = "apps.coracle.dev/runner";
 /// The repository of each namespace that has the files and the long output of its runs. No App can have this name.
 pub const DATA_REPOSITORY: &str = "run.data";
 /// The name of the container that runs modules.
-const MODULE_CONTAINER: &str = "module";
+pub const MODULE_CONTAINER: &str = "module";
 /// The user of pods that run no application's code.
 const NOBODY: i64 = 65534;
 

@@ -45,7 +45,8 @@ const FORBIDDEN: [(&[&str], &[&str]); 10] = [
 const PREFIX: &str = "coracle-";
 
 /// Crates that do no I/O. They depend only on each other, and on none of the `IMPURE` libraries.
-pub const PURE_CRATES: [&str; 15] = [
+pub const PURE_CRATES: [&str; 16] = [
+    "allowed-hosts",
     "api",
     "api-semantics",
     "apps-types",
