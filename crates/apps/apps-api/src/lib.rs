@@ -5,7 +5,7 @@
 //!
 //! - `uploads` stores a module. `deploy` writes the App and watches its status, and `previews` copies one.
 //! - `application` describes an App and its releases, and `traffic` its requests.
-//! - `runs` runs a job, a command or a module to completion, as a Job.
+//! - `runs` runs a job, a command or a module to completion.
 //! - `password` stores the password for visitors.
 //! - `tokens` manages access tokens, which are ServiceAccounts.
 //! - `logs` and `data` reach what is on nodes and in the store.
@@ -45,10 +45,11 @@ mod uploads;
 pub use application::{Application, ReleaseState, ReleaseSummary, State};
 pub use backends::{KeyValueOperation, KeyValueRequest, KeyValueResponse, KeyValues, VolumeBackups};
 pub use caller::{ApiServer, Handler};
+pub use coracle_apps_types::{RunReason, RunState};
 pub use data::restore::Restored;
 pub use id::AppId;
 pub use invalid::invalid_setting;
-pub use runs::{Output, Run, RunReason, RunState};
+pub use runs::{Output, OutputFile, Run};
 pub use service::{Config, Service};
 pub use tokens::{Role, Token, TokenRequest};
 pub use traffic::{FailedRequest, Latency, Traffic, TrafficGap, TrafficGapReason, TrafficInterval};

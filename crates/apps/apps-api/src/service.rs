@@ -1,6 +1,6 @@
 //! The applications API of one server.
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use axum::body::Body;
 use axum::response::IntoResponse as _;
@@ -23,6 +23,8 @@ pub struct Config {
     pub key_values: Arc<dyn KeyValues>,
     /// The backups of volumes.
     pub backups: Arc<dyn VolumeBackups>,
+    /// The server's runs, which need its API server and are set before that serves requests.
+    pub runs: Arc<OnceLock<coracle_runs::Runs>>,
 }
 
 /// The applications API of one server.
@@ -35,7 +37,7 @@ impl Service {
     /// Creates the service.
     #[must_use]
     pub fn new(config: Config) -> Self {
-        let shared = Shared::new(config.key_values, config.backups);
+        let shared = Shared::new(config.key_values, config.backups, config.runs);
         Self { shared: config.has_apps.then(|| Arc::new(shared)) }
     }
 

@@ -1,18 +1,21 @@
 //! The state that all requests to one server share.
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
-use coracle_util::fair::Turns;
+use coracle_util::fair::{Quota, Turns};
 
 use crate::backends::{KeyValues, VolumeBackups};
 use crate::image_stores::ImageConfigs;
+use crate::runs::admission::Admitted;
+use crate::runs::modules::SeenModules;
 use crate::uploads::Uploads;
 
 /// Requests that hold lists of objects in memory at a time, in total and for one namespace. Others wait.
 const LISTS_MAX: usize = 8;
 const LISTS_PER_NAMESPACE_MAX: usize = 2;
-/// Runs that are being created at a time. Those of one namespace take turns, so that they can be counted.
-const RUN_STARTS_MAX: usize = 16;
+/// The bytes of the files that requests for runs are sending. A namespace gets up to half of what is free, and 429
+/// beyond that.
+const RUN_FILES_BYTES_MAX: usize = 1 << 30;
 /// SQL requests in progress, in total and for one namespace. Others wait before their body is read.
 const SQL_REQUESTS_MAX: usize = 32;
 const SQL_REQUESTS_PER_NAMESPACE_MAX: usize = 2;
@@ -24,19 +27,29 @@ pub(crate) struct Shared {
     pub(crate) uploads: Uploads,
     pub(crate) image_configs: ImageConfigs,
     pub(crate) lists: Turns,
-    pub(crate) run_starts: Turns,
+    pub(crate) runs: Arc<OnceLock<coracle_runs::Runs>>,
+    pub(crate) run_files: Quota,
+    pub(crate) admitted: Admitted,
+    pub(crate) seen_modules: SeenModules,
     pub(crate) sql_requests: Turns,
 }
 
 impl Shared {
-    pub(crate) fn new(key_values: Arc<dyn KeyValues>, backups: Arc<dyn VolumeBackups>) -> Self {
+    pub(crate) fn new(
+        key_values: Arc<dyn KeyValues>,
+        backups: Arc<dyn VolumeBackups>,
+        runs: Arc<OnceLock<coracle_runs::Runs>>,
+    ) -> Self {
         Self {
             key_values,
             backups,
             uploads: Uploads::new(),
             image_configs: ImageConfigs::new(),
             lists: Turns::new(LISTS_MAX, LISTS_PER_NAMESPACE_MAX),
-            run_starts: Turns::new(RUN_STARTS_MAX, 1),
+            runs,
+            run_files: Quota::new(RUN_FILES_BYTES_MAX),
+            admitted: Admitted::new(),
+            seen_modules: SeenModules::new(),
             sql_requests: Turns::new(SQL_REQUESTS_MAX, SQL_REQUESTS_PER_NAMESPACE_MAX),
         }
     }

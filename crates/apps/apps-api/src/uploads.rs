@@ -44,7 +44,7 @@ pub(crate) struct Uploads {
 
 /// A module in memory, which counts against the quota until its last reference is dropped.
 #[derive(Default)]
-struct Buffer {
+pub(crate) struct Buffer {
     bytes: Vec<u8>,
     shares: Vec<Share>,
 }
@@ -71,7 +71,7 @@ impl Uploads {
         id: &AppId,
         body: &mut Body,
     ) -> Result<Bytes, Status> {
-        caller.server.authorize("update", REPOSITORIES, &id.namespace, Some(id.repository())).await?;
+        authorize(caller, id).await?;
         let buffer = tokio::time::timeout(UPLOAD_TIMEOUT, self.read(&id.namespace, body)).await;
         let buffer =
             buffer.map_err(|_| Status::failure(408, "Timeout", "timed out receiving the upload"))??;
@@ -91,11 +91,16 @@ impl Uploads {
             let frame =
                 frame.map_err(|error| Status::bad_request(format!("failed to read the upload: {error}")))?;
             let Some(data) = frame.data_ref() else { continue };
-            let needed = buffer.bytes.len() + data.len();
-            self.reserve(namespace, &mut buffer, needed)?;
-            buffer.bytes.extend_from_slice(data);
+            self.append(namespace, &mut buffer, data)?;
         }
         Ok(buffer)
+    }
+
+    /// Adds the next bytes of an upload; 413 or 429 if they do not fit.
+    pub(crate) fn append(&self, namespace: &str, buffer: &mut Buffer, data: &[u8]) -> Result<(), Status> {
+        self.reserve(namespace, buffer, buffer.bytes.len() + data.len())?;
+        buffer.bytes.extend_from_slice(data);
+        Ok(())
     }
 
     fn reserve(&self, namespace: &str, buffer: &mut Buffer, needed: usize) -> Result<(), Status> {
@@ -167,6 +172,18 @@ impl Uploads {
     }
 }
 
+/// Checks that the caller may push to the application's repository.
+pub(crate) async fn authorize(caller: &Caller, id: &AppId) -> Result<(), Status> {
+    caller.server.authorize("update", REPOSITORIES, &id.namespace, Some(id.repository())).await
+}
+
+/// Pushes the manifest of an upload; 400 unless the repository has its blobs.
+pub(crate) async fn push_manifest(client: &Client, id: &AppId, manifest: &Bytes) -> Result<(), Status> {
+    let tag = names::upload_tag(&Digest::of(manifest).to_hex());
+    let request = Request::put(format!("/v2/{}/{}/manifests/{tag}", id.namespace, id.repository()));
+    client.send(request.header(CONTENT_TYPE, media::MANIFEST), manifest.clone().into()).await.map(drop)
+}
+
 /// Records in a manifest what its module shows, so that the controller need not read the module.
 fn mark_cannot_serve(manifest: &[u8]) -> Result<Bytes, Status> {
     let mut manifest: Value = serde_json::from_slice(manifest).map_err(Status::internal)?;
@@ -211,6 +228,10 @@ impl Package {
         matches!(self.app.kind, AppKind::Module(..))
     }
 
+    pub(crate) fn manifest(&self) -> &[u8] {
+        &self.app.manifest
+    }
+
     /// Pushes the image as the caller.
     pub(crate) async fn push(&self, client: &Client, id: &AppId) -> Result<(), Status> {
         let repository = format!("{}/{}", id.namespace, id.repository());
@@ -224,12 +245,7 @@ impl Package {
             }
             try_join_all(uploads).await?;
         }
-        let tag = names::upload_tag(&self.app.digest().to_hex());
-        let request = Request::put(format!("/v2/{repository}/manifests/{tag}"));
-        client
-            .send(request.header(CONTENT_TYPE, media::MANIFEST), self.app.manifest.clone().into())
-            .await
-            .map(drop)
+        push_manifest(client, id, &self.app.manifest).await
     }
 }
 

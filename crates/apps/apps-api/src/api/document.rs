@@ -7,11 +7,12 @@ use serde_json::{Map, Value, json};
 const DNS_LABEL: &str = "^[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?$";
 
 /// The name of each path parameter, its description, and whether it is a DNS label.
-const PATH_PARAMETERS: [(&str, &str, bool); 8] = [
+const PATH_PARAMETERS: [(&str, &str, bool); 9] = [
     ("namespace", "The namespace, such as default.", true),
     ("name", "The name of the application.", true),
     ("preview", "The suffix of the preview. Its application is named NAME--SUFFIX.", true),
     ("run", "The name of the run.", true),
+    ("path", "The path of the file below /output.", false),
     ("token", "The name of the token.", true),
     ("store", "The name of the key-value store, such as default.", false),
     ("key", "The key.", false),

@@ -2,6 +2,7 @@
 //! differs between the two.
 
 use std::ops::RangeInclusive;
+use std::sync::Arc;
 use std::time::Duration;
 
 use aide::axum::ApiRouter;
@@ -12,14 +13,15 @@ use aide::operation::ParamLocation;
 use aide::transform::TransformOperation;
 use aide::{OperationInput, OperationOutput};
 use axum::body::Body;
-use axum::extract::{DefaultBodyLimit, FromRequest as _, FromRequestParts, Multipart, Request};
+use axum::extract::{FromRequestParts, Request};
 use axum::response::{IntoResponse, Response};
-use bytes::Bytes;
 use coracle_api::status::Status;
 use coracle_apps_types::settings::{self, Change};
+use coracle_apps_types::{Run as RunObject, RunState};
+use coracle_objects::object;
+use coracle_runs::{Snapshot, Stream};
 use futures::FutureExt as _;
 use http::StatusCode;
-use http::header::CONTENT_TYPE;
 use http::request::Parts;
 use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 use serde::Deserialize;
@@ -31,9 +33,8 @@ use super::reply::{BINARY, Binary, Reply, Responses, binary_schema, media};
 use super::{APP_PATH, Failure, NAMESPACE_PATH, Result};
 use crate::caller::Caller;
 use crate::invalid::{invalid, parse_duration};
-use crate::request::{REQUEST_BYTES_MAX, read_body};
-use crate::runs::output::Stream;
-use crate::runs::start::{Program, RETENTION_DEFAULT, Start, TIME_LIMIT_MAX};
+use crate::runs::input::Accepted;
+use crate::runs::start::{Program, Start, TIME_LIMIT_MAX};
 use crate::runs::{Run, Runs};
 
 const EVENTS: &str = "application/x-ndjson";
@@ -43,8 +44,8 @@ const KEY_BYTES_MAX: usize = 255;
 const TIME_LIMITS: RangeInclusive<Duration> = Duration::from_secs(1)..=TIME_LIMIT_MAX;
 /// A waiting client needs a moment to read the result.
 const RETENTIONS: RangeInclusive<Duration> = Duration::from_secs(10)..=Duration::from_secs(24 * 3600);
-/// How long a stream waits for its run to start, and for the result after the output has ended.
-const STREAM_PATIENCE: Duration = Duration::from_secs(1800);
+/// How long the response to a request with `attach` waits for the run to start, which saves its client from polling.
+const ATTACH_PATIENCE: Duration = Duration::from_secs(3);
 
 pub(super) fn routes() -> ApiRouter {
     let of_app = post_with(run_app, |operation| {
@@ -71,6 +72,10 @@ fn collection(parent: &str, kind: &str, start: ApiMethodRouter) -> ApiRouter {
         (
             "/{run}/stderr",
             get_with(stderr, |operation| named(operation, &id("get", "Stderr"), "Read standard error")),
+        ),
+        (
+            "/{run}/files/{*path}",
+            get_with(file, |operation| named(operation, &id("get", "File"), "Read an output file")),
         ),
         (
             "/{run}/attach",
@@ -115,7 +120,7 @@ struct RunOptions {
     memory: Option<String>,
     /// The CPU limit, such as 500m.
     cpu: Option<String>,
-    /// How long each attempt may run, from 1s to 24h. The default is 24h for an application, and 10m for a module.
+    /// How long each attempt may run, from 1s to 24h. The default is that of the job or else 24h, and 10m for a module.
     time_limit: Option<String>,
     /// How often to run it again after a failure. The default is 0.
     #[schemars(range(max = 10))]
@@ -142,7 +147,7 @@ struct CommandOption {
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
 struct ModuleOptions {
-    /// An image to run instead of an uploaded module. The request body is then the standard input.
+    /// An image to run instead of an uploaded module. The request body is then the standard input, or a form.
     image: Option<String>,
     /// Gives the module the network of an ordinary pod.
     network: bool,
@@ -150,9 +155,11 @@ struct ModuleOptions {
 
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
-struct FollowOption {
+struct StreamOptions {
     /// Waits for the run to start, and streams the output until it exits.
     follow: bool,
+    /// Returns what is stored of a stream that is incomplete, instead of 410.
+    partial: bool,
 }
 
 struct IdempotencyKey(Option<String>);
@@ -160,22 +167,32 @@ struct IdempotencyKey(Option<String>);
 struct StandardInput;
 
 impl Format for StandardInput {
-    const DESCRIPTION: &'static str = "The standard input, of up to 1 MiB.";
+    const DESCRIPTION: &'static str = "Up to 1 MiB of standard input, or a form with that and input files.";
     const IS_REQUIRED: bool = false;
+
+    fn media_types(_: &mut SchemaGenerator) -> Vec<(&'static str, Schema)> {
+        vec![(BINARY, binary_schema()), (FORM, form_schema())]
+    }
 }
 
 struct Module;
 
 impl Format for Module {
     const DESCRIPTION: &'static str =
-        "A module or an archive, or a form with that and up to 1 MiB of standard input.";
+        "A module or an archive, or a form with that, up to 1 MiB of standard input, and input files.";
     const IS_REQUIRED: bool = false;
 
     fn media_types(_: &mut SchemaGenerator) -> Vec<(&'static str, Schema)> {
-        let fields = json!({"module": binary_schema(), "stdin": binary_schema()});
-        let form = json_schema!({"type": "object", "required": ["module"], "properties": fields});
+        let mut form = form_schema();
+        form.ensure_object()["properties"]["module"] = binary_schema().into();
         vec![(BINARY, binary_schema()), (FORM, form)]
     }
+}
+
+fn form_schema() -> Schema {
+    let description = "Input files. Each filename is a path below the working directory.";
+    let files = json!({"type": "array", "items": binary_schema(), "description": description});
+    json_schema!({"type": "object", "properties": {"stdin": binary_schema(), "file": files}})
 }
 
 /// The response that upgrades a connection.
@@ -188,14 +205,20 @@ async fn run_app(
     Wait(timeout): Wait,
     key: IdempotencyKey,
     caller: Caller,
-    mut content: Content<StandardInput>,
+    content: Content<StandardInput>,
 ) -> Result<Reply<Run, 201>> {
     if !command.is_empty() && !options.arg.is_empty() {
         return Err(Status::bad_request("parameters command and arg cannot be combined").into());
     }
     let runs = open(caller, "create", &path).await?;
-    let stdin = read_body(&mut content.body).await?;
-    start(runs, Program::Release { command }, stdin, options, key, timeout).boxed().await
+    start(
+        runs,
+        options.to_request(Program::Release { command }, key, timeout)?,
+        form_type(&content),
+        content.body,
+    )
+    .boxed()
+    .await
 }
 
 async fn run_module(
@@ -205,62 +228,53 @@ async fn run_module(
     Wait(timeout): Wait,
     key: IdempotencyKey,
     caller: Caller,
-    mut content: Content<Module>,
+    content: Content<Module>,
 ) -> Result<Reply<Run, 201>> {
     let runs = open(caller, "create", &path).await?;
-    if let Some(image) = image {
-        if content.media_type() == FORM {
-            return Err(Status::bad_request("parameter image cannot be combined with a form").into());
-        }
-        if image.parse::<coracle_images::Reference>().is_err() {
-            return Err(invalid("image", &image, "an image reference").into());
-        }
-        let stdin = read_body(&mut content.body).await?;
-        let program = Program::Module { image, package: None, has_network: network };
-        return start(runs, program, stdin, options, key, timeout).boxed().await;
+    if let Some(image) = &image
+        && image.parse::<coracle_images::Reference>().is_err()
+    {
+        return Err(invalid("image", image, "an image reference").into());
     }
-
-    // The upload counts against the server's memory budget until the run has been created.
-    let upload = runs.receive(&mut content.body).await?;
-    let (module, stdin) = match content.media_type().as_str() {
-        FORM => read_form(&content.content_type, upload.clone()).await?,
-        _ => (upload.clone(), Bytes::new()),
-    };
-    let package = runs.package(module).boxed().await?;
-    let program = Program::Module {
-        image: package.image.clone(),
-        package: Some(Box::new(package)),
-        has_network: network,
-    };
-    let request = options.to_request(program, stdin, key, timeout)?;
-    let name = runs.start(&request).boxed().await?;
-    drop((request, upload));
-    report(runs, &name, options.stream, timeout).boxed().await
+    let program = Program::Module { image: image.unwrap_or_default(), has_network: network };
+    start(runs, options.to_request(program, key, timeout)?, form_type(&content), content.body).boxed().await
 }
 
-async fn start(
-    runs: Runs,
-    program: Program,
-    stdin: Bytes,
-    options: RunOptions,
-    key: IdempotencyKey,
-    timeout: Option<Duration>,
-) -> Result<Reply<Run, 201>> {
-    let name = runs.start(&options.to_request(program, stdin, key, timeout)?).await?;
-    report(runs, &name, options.stream, timeout).await
+/// The content type, if the body is a form.
+fn form_type<F>(content: &Content<F>) -> Option<String> {
+    (content.media_type() == FORM).then(|| content.content_type.clone())
 }
 
-async fn report(runs: Runs, name: &str, streams: bool, timeout: Option<Duration>) -> Result<Reply<Run, 201>> {
+async fn start(runs: Runs, request: Start, form_type: Option<String>, body: Body) -> Result<Reply<Run, 201>> {
+    let release = runs.serving_release().await?;
+    let accepted = Accepted {
+        files: runs.authorize(&request, release.as_deref())?,
+        module: matches!(&request.program, Program::Module { image, .. } if image.is_empty()),
+    };
+    let input = runs.read_input(body, form_type.as_deref(), accepted).await?;
+
+    let started_at = tokio::time::Instant::now();
+    let Start { wait, streams, attach, .. } = request;
+    let mut snapshot = runs.start(request, release.as_deref(), input).await?;
     if streams {
-        let run = runs.observe(name).await?.run;
-        return Ok(Reply::new(runs.events(&run, STREAM_PATIENCE)).with_media_type(EVENTS));
+        return Ok(Reply::new(runs.events(snapshot.run).await).with_media_type(EVENTS));
     }
-    let run = read(&runs, name, timeout).await?;
-    if timeout.is_some() && !run.is_finished() {
-        runs.keep(name).await?;
+    if attach.is_some() {
+        snapshot = runs
+            .wait(snapshot.run, ATTACH_PATIENCE, |run| run.status.state != RunState::Pending)
+            .await?
+            .into();
     }
-    let code = if run.is_finished() { StatusCode::CREATED } else { StatusCode::ACCEPTED };
-    Ok(Reply::from(run).with_code(code))
+    if let Some(limit) = wait
+        && !snapshot.run.is_finished()
+    {
+        snapshot = settle(&runs, snapshot.run, Some(limit.saturating_sub(started_at.elapsed()))).await?;
+        if !snapshot.run.is_finished() {
+            runs.keep(&snapshot.run).await?;
+        }
+    }
+    let code = if snapshot.run.is_finished() { StatusCode::CREATED } else { StatusCode::ACCEPTED };
+    Ok(Reply::from(runs.describe(&snapshot).await).with_code(code))
 }
 
 async fn list(
@@ -269,26 +283,43 @@ async fn list(
     caller: Caller,
 ) -> Result<Reply<Page<Run>>> {
     let all = open(caller, "get", &path).await?.list().await?;
-    Ok(paging.descending(all, |run| format!("{:.0}/{}", run.created_at, run.name)).into())
+    let key = |run: &Arc<RunObject>| format!("{:.9}/{}", run.spec.requested_at, object::name(&run.metadata));
+    let Page { items, next } = paging.descending(all, key);
+    Ok(Page { items: items.iter().map(|run| Run::summary(run)).collect(), next }.into())
 }
 
 async fn get(path: Path, Wait(timeout): Wait, caller: Caller) -> Result<Reply<Run>> {
     let runs = open(caller, "get", &path).await?;
-    Ok(read(&runs, path.get("run"), timeout).boxed().await?.into())
+    let run = runs.get(path.get("run")).await?;
+    Ok(runs.describe(&settle(&runs, run, timeout).await?).await.into())
 }
 
 async fn cancel(path: Path, Wait(timeout): Wait, caller: Caller) -> Result<Reply<Run>> {
     let runs = open(caller, "delete", &path).await?;
-    runs.cancel(path.get("run")).await?;
-    Ok(read(&runs, path.get("run"), timeout).boxed().await?.into())
+    let run = runs.get(path.get("run")).await?;
+    runs.cancel(&run).await?;
+    Ok(runs.describe(&settle(&runs, run, timeout).await?).await.into())
 }
 
-async fn stdout(path: Path, Parameters(option): Parameters<FollowOption>, caller: Caller) -> Result<Binary> {
-    read_stream(caller, &path, Stream::Stdout, option.follow).boxed().await
+async fn stdout(
+    path: Path,
+    Parameters(options): Parameters<StreamOptions>,
+    caller: Caller,
+) -> Result<Binary> {
+    read_stream(caller, &path, Stream::Stdout, options).boxed().await
 }
 
-async fn stderr(path: Path, Parameters(option): Parameters<FollowOption>, caller: Caller) -> Result<Binary> {
-    read_stream(caller, &path, Stream::Stderr, option.follow).boxed().await
+async fn stderr(
+    path: Path,
+    Parameters(options): Parameters<StreamOptions>,
+    caller: Caller,
+) -> Result<Binary> {
+    read_stream(caller, &path, Stream::Stderr, options).boxed().await
+}
+
+async fn file(path: Path, caller: Caller) -> Result<Binary> {
+    let runs = open(caller, "get", &path).await?;
+    Ok(Binary(runs.file(runs.get(path.get("run")).await?, path.get("path")).await?))
 }
 
 async fn attach(path: Path, caller: Caller, request: Request) -> Result<Upgrade> {
@@ -301,66 +332,24 @@ async fn open(caller: Caller, verb: &'static str, path: &Path) -> Result<Runs> {
     Ok(Runs::open(caller, verb, path.namespace(), path.find("name")).await?)
 }
 
-async fn read(runs: &Runs, name: &str, timeout: Option<Duration>) -> Result<Run> {
-    let observed = match timeout {
-        Some(limit) => runs.wait(name, limit, Run::is_finished).await?,
-        None => runs.observe(name).await?,
-    };
-    Ok(runs.describe(&observed).await)
+/// Waits for the result, if the request asks for that.
+async fn settle(runs: &Runs, run: Arc<RunObject>, timeout: Option<Duration>) -> Result<Snapshot> {
+    Ok(match timeout {
+        Some(limit) => runs.wait(run, limit, RunObject::is_finished).await?.into(),
+        None => run.into(),
+    })
 }
 
-async fn read_stream(caller: Caller, path: &Path, stream: Stream, follows: bool) -> Result<Binary> {
+async fn read_stream(caller: Caller, path: &Path, stream: Stream, options: StreamOptions) -> Result<Binary> {
     let runs = open(caller, "get", path).await?;
-    let observed = match follows {
-        true => runs.wait(path.get("run"), STREAM_PATIENCE, Run::has_started).await?,
-        false => runs.observe(path.get("run")).await?,
-    };
-    Ok(Binary(runs.stream(&observed, stream, follows).await?))
-}
-
-/// Returns the fields `module` and `stdin` of a form.
-async fn read_form(content_type: &str, body: Bytes) -> Result<(Bytes, Bytes)> {
-    let invalid_form = |cause: String| Status::bad_request(format!("invalid form: {cause}"));
-    let request = http::Request::builder().header(CONTENT_TYPE, content_type).body(Body::from(body));
-    let mut request = request.map_err(Status::internal)?;
-    DefaultBodyLimit::disable().apply(&mut request);
-    let mut form =
-        Multipart::from_request(request, &()).await.map_err(|error| invalid_form(error.body_text()))?;
-
-    let mut module = None;
-    let mut stdin = None;
-    while let Some(field) = form.next_field().await.map_err(|error| invalid_form(error.body_text()))? {
-        let slot = match field.name() {
-            Some("module") if module.is_none() => &mut module,
-            Some("stdin") if stdin.is_none() => &mut stdin,
-            name => {
-                return Err(invalid_form(format!("unexpected field {:?}", name.unwrap_or_default())).into());
-            }
-        };
-        *slot = Some(field.bytes().await.map_err(|error| invalid_form(error.body_text()))?);
-    }
-
-    let stdin = stdin.unwrap_or_default();
-    if stdin.len() > REQUEST_BYTES_MAX {
-        return Err(Status::too_large(format!("limit of stdin is {REQUEST_BYTES_MAX} bytes")).into());
-    }
-    Ok((module.ok_or_else(|| invalid_form("expected the field module".to_owned()))?, stdin))
+    let run = runs.get(path.get("run")).await?;
+    Ok(Binary(runs.stream(run, stream, options.follow, options.partial).await?))
 }
 
 impl RunOptions {
-    fn to_request(
-        &self,
-        program: Program,
-        stdin: Bytes,
-        key: IdempotencyKey,
-        timeout: Option<Duration>,
-    ) -> Result<Start> {
+    fn to_request(&self, program: Program, key: IdempotencyKey, timeout: Option<Duration>) -> Result<Start> {
         let conflicts = [
             (self.tty && !self.attach, "parameter tty requires attach=true"),
-            (
-                self.attach && !stdin.is_empty(),
-                "parameter attach cannot be combined with standard input in the body",
-            ),
             (
                 self.attach && (self.stream || timeout.is_some()),
                 "parameter attach cannot be combined with wait or stream",
@@ -398,11 +387,11 @@ impl RunOptions {
             overrides,
             time_limit: time_limit.transpose()?,
             retries: self.retries,
-            retention: retention.transpose()?.unwrap_or(RETENTION_DEFAULT),
-            stdin,
+            retention: retention.transpose()?,
             attach: self.attach.then_some(self.tty),
             idempotency_key: key.0,
-            is_awaited: self.retention.is_none() && (timeout.is_some() || self.stream || self.attach),
+            wait: timeout,
+            streams: self.stream,
         })
     }
 }

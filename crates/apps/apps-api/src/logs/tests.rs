@@ -24,7 +24,7 @@ async fn follows_a_pod_that_is_deleted_before_the_watch_starts() {
         None => pending().boxed(),
     });
     let server = Arc::new(Server { user: UserInfo::new("admin", [UserInfo::MASTERS]), handler });
-    let caller = Caller::new(server.clone(), Arc::new(Shared::new(server.clone(), server)));
+    let caller = Caller::new(server.clone(), Arc::new(Shared::new(server.clone(), server, Arc::default())));
     let app =
         json!({"metadata": {"namespace": "default", "name": "web", "uid": "1"}, "spec": {"image": "web"}});
     let request = LogRequest::new(LogOptions { follow: true, ..LogOptions::default() }).unwrap();
