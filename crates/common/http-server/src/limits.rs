@@ -112,7 +112,13 @@ impl Limits {
 
     /// The runtime's Unix socket, which only its owner can open. A node has a stream for each connection that it
     /// forwards, so streams are not limited.
-    pub const CRI: Self = Self { protocol: Protocol::Http2, streams: u32::MAX, ..Self::BASE };
+    pub const CRI: Self = Self {
+        protocol: Protocol::Http2,
+        streams: u32::MAX,
+        stream_window_bytes: Self::KUBELET.stream_window_bytes,
+        connection_window_bytes: Self::KUBELET.connection_window_bytes,
+        ..Self::BASE
+    };
 
     /// The runtime's server for `exec`, `attach`, and port forwarding.
     pub const STREAMING: Self =

@@ -20,6 +20,7 @@ pub(crate) struct RunService(pub(crate) Arc<NodeRuntime>);
 impl Runs for RunService {
     type StartStream = ResponseStream<Event>;
     type FollowStream = ResponseStream<Event>;
+    type ReadStream = ResponseStream<Event>;
 
     async fn start(
         &self,
@@ -36,7 +37,11 @@ impl Runs for RunService {
     }
 
     async fn follow(&self, request: Request<Attempt>) -> Result<Response<ResponseStream<Event>>, Status> {
-        Ok(respond(self.0.follow_attempt(request.get_ref())))
+        Ok(respond(self.0.follow_attempt(request.get_ref(), true)))
+    }
+
+    async fn read(&self, request: Request<Attempt>) -> Result<Response<ResponseStream<Event>>, Status> {
+        Ok(respond(self.0.follow_attempt(request.get_ref(), false)))
     }
 
     async fn cancel(&self, request: Request<CancelRequest>) -> Result<Response<Empty>, Status> {

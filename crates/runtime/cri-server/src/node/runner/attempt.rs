@@ -48,6 +48,8 @@ pub(super) struct Attempt {
     /// Canceled when the call that started it has ended.
     call_ended: CancellationToken,
     is_followed: AtomicBool,
+    /// Whether a caller has got the last event.
+    is_delivered: AtomicBool,
 }
 
 /// The position of one caller in the events.
@@ -58,6 +60,8 @@ struct Follower {
     offset: u64,
     /// What has been read from there on.
     buffer: Bytes,
+    /// Where it stops, if it reads only the events so far.
+    end: Option<u64>,
     has_ended: bool,
     _call: Option<DropGuard>,
 }
@@ -79,15 +83,25 @@ impl Attempt {
             last: watch::Sender::new(None),
             call_ended: CancellationToken::new(),
             is_followed: AtomicBool::new(false),
+            is_delivered: AtomicBool::new(false),
         });
-        let events = attempt.events(Some(attempt.call_ended.clone().drop_guard()));
+        let events = attempt.events(Some(attempt.call_ended.clone().drop_guard()), None);
         (attempt, events)
     }
 
     /// Returns the events for another call.
     pub(super) fn follow(self: &Arc<Self>) -> EventStream {
         self.is_followed.store(true, Ordering::Relaxed);
-        self.events(None)
+        self.events(None, None)
+    }
+
+    /// Returns the events so far, without the last.
+    pub(super) fn read(self: &Arc<Self>) -> EventStream {
+        self.events(None, Some(self.spool.len()))
+    }
+
+    pub(super) fn is_delivered(&self) -> bool {
+        self.is_delivered.load(Ordering::Relaxed)
     }
 
     /// Asks the program to stop, and kills it after `grace`.
@@ -163,12 +177,13 @@ impl Attempt {
         self.signals.terminate.cancel();
     }
 
-    fn events(self: &Arc<Self>, call: Option<DropGuard>) -> EventStream {
+    fn events(self: &Arc<Self>, call: Option<DropGuard>, end: Option<u64>) -> EventStream {
         let follower = Follower {
             attempt: Arc::clone(self),
             last: self.last.subscribe(),
             offset: 0,
             buffer: Bytes::new(),
+            end,
             has_ended: false,
             _call: call,
         };
@@ -178,7 +193,7 @@ impl Attempt {
 
 impl Follower {
     async fn advance(mut self) -> io::Result<Option<(Event, Self)>> {
-        while !self.has_ended {
+        while !self.has_ended && self.end.is_none_or(|end| self.offset < end) {
             if let Some(event) = self.take_buffered() {
                 return Ok(Some((event, self)));
             }
@@ -193,6 +208,7 @@ impl Follower {
             }
             if last.is_some() {
                 self.has_ended = true;
+                self.attempt.is_delivered.store(true, Ordering::Relaxed);
                 return Ok(Some((Event { kind: last }, self)));
             }
             self.last.changed().await.map_err(io::Error::other)?;
@@ -232,6 +248,8 @@ mod tests {
             }
         }
         assert_eq!(expected.len(), 3);
+        assert!(attempt.read().try_collect::<Vec<Event>>().await.unwrap() == expected);
+        assert!(!attempt.is_delivered());
         attempt.finish(Kind::Exit(Exit::default()));
         expected.push(Event { kind: Some(Kind::Exit(Exit::default())) });
 

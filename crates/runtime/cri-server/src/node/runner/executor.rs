@@ -22,7 +22,7 @@ use coracle_util::ipc::Channel;
 use coracle_wasi::exit::Exit;
 use coracle_wasi::run::{Omissions, RunFile, RunSpec};
 use coracle_wasi::usage::Usage;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 use tonic::Code;
 
@@ -34,8 +34,10 @@ use crate::node::containers::update_limits;
 use crate::node::launch::{HostPaths, LoadedImage};
 use crate::node::{Container, NodeError, NodeRuntime, Sandbox, new_id};
 
-/// How long the events of the last attempt outlive the runner's container.
+/// How long the events of the last attempt outlive the runner's container, and how long they do if no server has read
+/// its result, for example because all are down.
 const RETENTION: Duration = Duration::from_secs(5 * 60);
+const UNDELIVERED_RETENTION: Duration = Duration::from_secs(24 * 3600);
 /// The time between two requests to create a container whose program is compiling.
 const COMPILING_DELAY: Duration = Duration::from_millis(100);
 /// How long the output may take to arrive after the program has exited. The rest is reported as lost.
@@ -371,13 +373,19 @@ impl Drop for Executor {
             attempt.finish(Kind::Exit(report));
         }
         state.sequencer.finish();
+        let latest = state.latest.as_ref().map(Arc::downgrade).unwrap_or_default();
         drop(state);
 
         let Ok(runtime) = tokio::runtime::Handle::try_current() else { return };
         let node = Arc::downgrade(&self.node);
         let id = self.container.id.clone();
         runtime.spawn(async move {
+            let deadline = Instant::now() + UNDELIVERED_RETENTION;
             sleep(RETENTION).await;
+            while Instant::now() < deadline && latest.upgrade().is_some_and(|attempt| !attempt.is_delivered())
+            {
+                sleep(RETENTION).await;
+            }
             if let Some(node) = node.upgrade() {
                 node.runners.lock().remove(&id);
             }

@@ -103,10 +103,11 @@ impl NodeRuntime {
         events.unwrap_or_else(|| only(Kind::Refused(Empty {})))
     }
 
-    /// Returns the events of an attempt from the beginning.
-    pub(crate) fn follow_attempt(&self, id: &v1::Attempt) -> EventStream {
+    /// Returns the events of an attempt from the beginning: all of them with `to_end`, or else those so far.
+    pub(crate) fn follow_attempt(&self, id: &v1::Attempt, to_end: bool) -> EventStream {
         match self.runner(&id.container_id).map(|runner| runner.find(id.sequence)) {
-            Some((_, Some(attempt))) => attempt.follow(),
+            Some((_, Some(attempt))) if to_end => attempt.follow(),
+            Some((_, Some(attempt))) => attempt.read(),
             Some((Position::Refused, None)) => only(Kind::Refused(Empty {})),
             Some((Position::Latest | Position::Earlier, None)) | None => only(Kind::Unknown(Empty {})),
         }
