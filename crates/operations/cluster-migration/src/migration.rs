@@ -268,6 +268,12 @@ impl Migration {
         if self.config.has_apps { reject(format2::apps::blockers(client).await?) } else { Ok(()) }
     }
 
+    /// Returns why a Run cannot be stored yet.
+    async fn run_obstacle(&self, run: &Value, is_new: bool) -> Result<Option<String>> {
+        let (true, Some(kind)) = (is_new, format2::repeatable_run(run)) else { return Ok(None) };
+        Ok(self.refresh().await?.then(|| format!("this server cannot start {kind}")))
+    }
+
     /// Returns why an App cannot be stored yet.
     async fn obstacle(&self, app: &Value, is_new: bool) -> Result<Option<String>> {
         if !self.refresh().await? {
@@ -317,7 +323,7 @@ fn unfinished_upgrade(upgrades: &[Upgrade]) -> Option<String> {
 
 impl WriteGuard for Migration {
     fn guards(&self, group: &str, plural: &str) -> bool {
-        self.is_pending() && (group, plural) == (coracle_apps_types::GROUP, "apps")
+        self.is_pending() && group == coracle_apps_types::GROUP && ["apps", "runs"].contains(&plural)
     }
 
     fn check<'a>(
@@ -327,10 +333,11 @@ impl WriteGuard for Migration {
         old: Option<&'a Value>,
     ) -> BoxFuture<'a, Result<(), Status>> {
         Box::pin(async move {
-            if user.name == crate::USER {
-                return Ok(());
-            }
-            let obstacle = self.obstacle(object, old.is_none()).await;
+            let obstacle = match object["kind"].as_str() {
+                Some("Run") => self.run_obstacle(object, old.is_none()).await,
+                _ if user.name == crate::USER => return Ok(()),
+                _ => self.obstacle(object, old.is_none()).await,
+            };
             let obstacle = obstacle.map_err(|error| Status::service_unavailable(format!("{error:#}")))?;
             let Some(obstacle) = obstacle else { return Ok(()) };
             let cause = self.waiting_for.lock();

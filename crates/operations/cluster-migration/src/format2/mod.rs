@@ -13,7 +13,7 @@ use coracle_store::{DeleteRequest, KeyRange, Op};
 
 use crate::records;
 
-pub(crate) use fields::new_field;
+pub(crate) use fields::{new_field, repeatable_run};
 
 /// The records of deployments in progress, which the App controller replaces.
 const JOURNAL_PREFIX: &str = "/coracle/deployments/";
