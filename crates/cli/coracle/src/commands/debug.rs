@@ -92,8 +92,11 @@ impl Dump {
         let group = text(&discovery, "groupVersion").rsplit_once('/').map_or("core", |(group, _)| group);
         for resource in items(&discovery["resources"]) {
             let plural = text(resource, "name");
-            // Events are served by two API groups.
-            let is_skipped = matches!((group, plural), ("core", "secrets") | ("events.k8s.io", _));
+            // Runs have their input and output. Events are served by two API groups.
+            let is_skipped = matches!(
+                (group, plural),
+                ("core", "secrets") | ("apps.coracle.dev", "runs") | ("events.k8s.io", _)
+            );
             if !is_skipped && items(&resource["verbs"]).any(|verb| verb == "list") {
                 let path = format!("{root}/{plural}");
                 let file = safe_path(&["objects", group, plural], "yaml");

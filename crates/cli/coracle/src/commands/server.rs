@@ -51,6 +51,7 @@ pub(super) async fn run(arguments: cli::Server, controllers: bool, launch: Launc
         listen: SocketAddr::new(arguments.bind_address, arguments.port),
         advertise: Some(advertise),
         controllers: controllers && !arguments.safe_mode,
+        safe_mode: arguments.safe_mode,
         datastore: arguments.datastore.config(),
         name: membership.name(),
         peering,

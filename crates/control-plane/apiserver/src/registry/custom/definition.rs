@@ -20,8 +20,9 @@ const VERBS: &[&str] = &["delete", "deletecollection", "get", "list", "patch", "
 
 /// The definitions that are served without a CustomResourceDefinition. Their names are empty, which no CRD's name is.
 /// A CRD for one of their resources therefore has a name conflict, and replaces nothing.
-static EMBEDDED: LazyLock<Vec<Value>> =
-    LazyLock::new(|| [coracle_apps_types::definitions(), coracle_upgrade_types::definitions()].concat());
+static EMBEDDED: LazyLock<Vec<Value>> = LazyLock::new(|| {
+    [&coracle_apps_types::definitions()[..], &coracle_upgrade_types::definitions()].concat()
+});
 
 /// Builds the rows of Coracle's own API groups.
 pub(crate) fn embedded_rows(encryption: &Encryption, outbound: &Outbound) -> Vec<Arc<ResourceRow>> {
