@@ -35,7 +35,8 @@ nav:
       - Operate an application: guides/applications/operate.md
       - Releases and health checks: guides/applications/releases.md
       - Deploy with the REST API: guides/applications/rest-api.md
-      - Workers and jobs: guides/applications/workers-and-jobs.md
+      - Workers: guides/applications/workers.md
+      - Runs, jobs, and sandboxes: guides/applications/runs.md
       - Manage applications with kubectl and Helm: guides/applications/kubectl-and-helm.md
       - Application permissions: guides/applications/permissions.md
       - Spin, SpinKube, and wasmCloud: guides/applications/spin.md

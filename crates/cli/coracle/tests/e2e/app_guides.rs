@@ -9,25 +9,34 @@ const HELLO: &[u8] = include_bytes!("../../../../../wasm-samples/prebuilt/hello.
 const EITHER: &[u8] = include_bytes!("../../../../../wasm-samples/prebuilt/either.wasm");
 
 #[tokio::test]
-async fn workers_and_jobs() {
+async fn workers() {
     let Some(cluster) = Cluster::shared_with_tools() else { return };
-    let steps: [String; 9] = guide("guides/applications/workers-and-jobs.md").try_into().unwrap();
-    let [run_module, deploy_worker, inspect_worker, job_steps @ ..] = steps;
-    let [deploy_job, run_job, detach, schedule, inspect_job, clean_up] = job_steps;
+    let steps: [String; 3] = guide("guides/applications/workers.md").try_into().unwrap();
+    let [deploy, inspect, clean_up] = steps;
 
-    assert_eq!(cluster.sh(&run_module), "some input");
-
-    cluster.sh(&deploy_worker);
-    assert!(cluster.until(&inspect_worker, "working").await.contains("Running"));
+    cluster.sh(&deploy);
+    assert!(cluster.until(&inspect, "working").await.contains("Running"));
     assert_eq!(cluster.sh("kubectl get ingresses -o name"), "");
-
-    cluster.sh(&deploy_job);
-    assert_eq!(cluster.sh("kubectl get jobs -l apps.coracle.dev/app -o name"), "");
-    assert!(cluster.sh(&run_job).contains("report sent"));
-    assert!(cluster.sh(&detach).starts_with("second report\nNAME"));
-    cluster.sh(&schedule);
-    assert!(cluster.sh(&inspect_job).contains("0 3 * * *"));
     cluster.sh(&clean_up);
+}
+
+/// Omits the steps for a sandbox, which need an interpreter. `languages/sandbox.rs` sends such requests.
+#[test]
+fn runs_and_jobs() {
+    let Some(cluster) = Cluster::shared_with_tools() else { return };
+    assert_eq!(cluster.sh(&section("runs.md", "Run a module").next()), "some input");
+    assert_eq!(cluster.sh(&section("runs.md", "Send and receive files").next()), "a,b\n3");
+
+    let mut steps = section("runs.md", "Run a job");
+    cluster.sh(&steps.next());
+    assert_eq!(cluster.sh("kubectl get runs -l apps.coracle.dev/app -o name"), "");
+    assert!(cluster.sh(&steps.next()).contains("report sent"));
+    assert!(cluster.sh(&steps.next()).starts_with("second report\nNAME"));
+
+    assert!(cluster.sh(&section("runs.md", "Schedule a job").next()).contains("0 3 * * *"));
+    cluster.sh(&section("runs.md", "Restrict the network").next());
+    assert_eq!(field(&cluster, "app/report", ".spec.allowedHosts[*]"), "billing api.example.com:443");
+    cluster.sh(&section("runs.md", "Clean up").next());
 }
 
 #[test]

@@ -138,7 +138,8 @@ fn deploys_with_curl_and_token() {
         r#""state":"Stopped""#,
         r#""name":"hello--pr-7""#,
         r#""stdout":"someinput""#,
-        r#""stdout":"moreinput\n""#,
+        r#""stdout":"moreinput\na,b\n""#,
+        r#""files":[{"content":"3","path":"sum.txt","size":1}]"#,
         r#""status":"Success""#,
     ] {
         assert!(printed.contains(expected), "{expected}: {printed}");
