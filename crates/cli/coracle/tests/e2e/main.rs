@@ -77,6 +77,7 @@ mod pytest;
 mod releases;
 mod rest_api;
 mod rolling_upgrade;
+mod run_faults;
 mod runs;
 mod runtimes;
 mod safe_mode;
