@@ -108,6 +108,7 @@ pub fn all(slow_tests: &[(&'static str, &'static str)]) -> Vec<Step> {
         e2e("power-cuts/guest-data", "power_cuts::acknowledged_", &[]),
         e2e("power-cuts/ca-renewal", "power_cuts::ca_renewal_", &[]),
         e2e("power-cuts/config-map", "power_cuts::pod_has_", &[]),
+        e2e("run-faults", "run_faults::", &[FULL_SWEEP]),
     ];
     steps.extend((1..=10).map(|seed| {
         let variables = [("CORACLE_SIM_SEED", seed), ("CORACLE_POWER_CUTS", 50)];

@@ -60,6 +60,7 @@ fn sweeps_run_every_case_against_the_binary() {
         "inflation::schema_fields_cannot_exhaust_the_cluster",
         "inflation::single_fields_cannot_exhaust_the_cluster",
         "power_cuts::first_start_survives_a_power_cut_at_any_sync",
+        "run_faults::runs_execute_at_most_once_and_keep_their_results",
     ] {
         let steps = all.iter().filter(|step| step.runs(test));
         let are_complete: Vec<_> = steps.map(|step| is_full_sweep(step) && step.uses_binary()).collect();
