@@ -1,6 +1,7 @@
 //! A client of the REST API, which starts one run and records what it learns about it.
 //!
-//! It repeats a request for a run only if that has an idempotency key. Once it has the run's name, it insists on a result.
+//! It repeats a request for a run only if that has an idempotency key. Once it has the run's name, it insists on a
+//! result.
 
 use std::time::{Duration, Instant};
 
@@ -211,7 +212,8 @@ impl Request {
     }
 }
 
-/// Returns the run of a stream's first line, and the finished run with the streamed output, unless the stream has failed.
+/// Returns the run of a stream's first line, and the finished run with the streamed output, unless the stream has
+/// failed.
 fn parse_stream(request: &Request, body: &str) -> Result<(Run, Option<Run>)> {
     let events = body.lines().map(serde_json::from_str).collect::<Result<Vec<Value>, _>>()?;
     let [first, pieces @ .., last] = events.as_slice() else { bail!("the stream has no last line: {body}") };

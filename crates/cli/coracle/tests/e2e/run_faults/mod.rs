@@ -1,9 +1,9 @@
-//! Seeded clients start runs on three servers and two agents, while delay, partitions, kills and power cuts strike. Each
-//! execution appends to a file outside all data directories, so that the test can count them.
+//! Seeded clients start runs on three servers and two agents, while delay, partitions, kills and power cuts strike.
+//! Each execution appends to a file outside all data directories, so that the test can count them.
 //!
 //! A normal run takes a small sample. `CORACLE_FULL_SWEEP=1` starts thousands of runs, and finally loses a node until
-//! its runs have ended. `CORACLE_RUNS` sets their number. `CORACLE_SIM_SEED` determines the requests and the faults, but
-//! not their timing.
+//! its runs have ended. `CORACLE_RUNS` sets their number. `CORACLE_SIM_SEED` determines the requests and the faults,
+//! but not their timing.
 
 mod checks;
 mod client;

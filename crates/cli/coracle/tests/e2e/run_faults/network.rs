@@ -1,4 +1,5 @@
-//! A network namespace for each machine. The test's own namespace routes between them, and its clients always reach them.
+//! A network namespace for each machine. The test's own namespace routes between them, and its clients always reach
+//! them.
 //!
 //! While there is a delay, packets between machines take a detour, so that they cost no CPU time otherwise:
 //!

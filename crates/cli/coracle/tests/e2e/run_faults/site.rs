@@ -160,7 +160,8 @@ impl Site {
 
     /// Waits until another server has taken the Lease of a struck one.
     ///
-    /// Unless `awaits_expiry`, this releases the Lease. Its holder does not know that, as if its process had been paused.
+    /// Unless `awaits_expiry`, this releases the Lease. Its holder does not know that, as if its process had been
+    /// paused.
     pub(super) async fn replace_controller(&self, struck: usize, awaits_expiry: bool) -> Result<()> {
         let other = (struck + 1) % SERVERS.len();
         if !awaits_expiry {
