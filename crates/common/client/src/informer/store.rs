@@ -456,6 +456,11 @@ impl Store {
         for object in index.buckets.get(bucket).map(Bucket::objects).unwrap_or_default() {
             pending.push(Arc::new(key_of(&object)), None, Some(object));
         }
+        // Before the map grows, so that buckets without further changes do not hold dropped subscribers forever.
+        if index.subscribers.len() == index.subscribers.capacity() {
+            index.subscribers.retain(|_, subscribers| subscribers.iter().any(|weak| weak.strong_count() > 0));
+            index.subscribers.reserve(index.subscribers.len());
+        }
         index.subscribers.entry(bucket.to_owned()).or_default().push(Arc::downgrade(&pending));
         pending
     }
@@ -565,6 +570,18 @@ mod tests {
                 Delta::Deleted(old) => format!("-{}", name(&old)),
             })
             .collect()
+    }
+
+    #[test]
+    fn dropped_subscribers_of_buckets_are_freed() {
+        let store = store();
+        store.add_index("name", Box::new(|_| Vec::new()));
+        let _kept = store.subscribe_to("name", "kept");
+        for number in 0..1000 {
+            store.subscribe_to("name", &number.to_string());
+        }
+        let state = store.state.read();
+        assert!(state.indexes[0].subscribers.len() < 16 && state.indexes[0].subscribers.contains_key("kept"));
     }
 
     #[test]
