@@ -139,14 +139,14 @@ impl ContainerLog {
         inner.append(&records.bytes);
     }
 
-    /// Flushes buffered incomplete lines.
-    pub(crate) fn flush_partial_lines(&self) {
+    /// Flushes buffered incomplete lines. With `ends_lines`, later output in the file does not continue them.
+    pub(crate) fn flush_partial_lines(&self, ends_lines: bool) {
         let mut inner = self.inner.lock();
         let mut records = Records { bytes: Vec::new() };
         for source in [LogStream::Stdout, LogStream::Stderr] {
             let rest = std::mem::take(inner.partial(source));
             if !rest.is_empty() {
-                records.push(source, false, &rest);
+                records.push(source, ends_lines, &rest);
             }
         }
         inner.append(&records.bytes);
@@ -297,7 +297,7 @@ mod tests {
         log.write(LogStream::Stdout, b"one\ntw");
         log.write(LogStream::Stderr, b"oops\n");
         log.write(LogStream::Stdout, b"o\n\nlast");
-        log.flush_partial_lines();
+        log.flush_partial_lines(false);
         assert_eq!(
             records(&path),
             ["stdout F one", "stderr F oops", "stdout F two", "stdout F ", "stdout P last"]

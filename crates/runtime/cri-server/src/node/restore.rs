@@ -70,6 +70,10 @@ impl NodeRuntime {
     }
 
     fn restore_container(&self, sandbox: &Sandbox, mut record: ContainerRecord) -> Container {
+        // A power cut can lose the record of a start. A runner with the same ID would claim that its runs never arrived.
+        if record.started_at == 0 && record.config.as_ref().is_some_and(super::runner::is_runner) {
+            record.started_at = record.created_at;
+        }
         if record.started_at != 0 && record.finished_at == 0 {
             let exit = Exit::lost();
             record.finished_at = now_ns();

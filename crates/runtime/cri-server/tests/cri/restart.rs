@@ -1,5 +1,6 @@
 //! State recovery after a runtime restart.
 
+use coracle_cri::runs::ENTRY;
 use coracle_cri::runtime::v1::*;
 use coracle_images::{Store, builtin};
 
@@ -13,6 +14,10 @@ async fn containers_are_exited_and_sandboxes_keep_their_addresses() {
     let running = pod.run(container("spin", &[])).await;
     let done = pod.complete(container("cli", &["exit:5"])).await;
     let created = pod.create(container("hello", &[])).await.unwrap();
+    let mut runner = container("cli", &[]);
+    runner.metadata.as_mut().unwrap().name = "runner".to_owned();
+    runner.annotations.insert(ENTRY.0.to_owned(), ENTRY.1.to_owned());
+    let runner = pod.create(runner).await.unwrap();
     let sandbox_id = pod.id.clone();
     let config = pod.config.clone();
 
@@ -23,6 +28,8 @@ async fn containers_are_exited_and_sandboxes_keep_their_addresses() {
     assert_eq!((lost.exit_code, lost.reason.as_str()), (255, "Unknown"));
     assert!(lost.finished_at >= lost.started_at);
     assert_eq!(node.status(&done.id).await.exit_code, 5);
+    // The record of its start may have been lost.
+    assert_eq!(node.status(&runner).await.state(), ContainerState::ContainerExited);
     let pod = crate::support::Pod { node: &node, id: sandbox_id, config };
     assert_eq!(pod.ip().await, ip);
     // A created container can still start, and the sandbox accepts another attempt.

@@ -161,7 +161,8 @@ async fn each_run_has_its_own_streams_and_files() {
 
     let third = runner.run(Header { is_logged: true, ..runner.header(3, &[]) }).await;
     assert_eq!(third.text(), "default\n");
-    assert_eq!(runner.pod.log("cli"), ["stdout F default"]);
+    runner.run(Header { is_logged: true, stdin: "no newline".into(), ..runner.header(4, &["stdin"]) }).await;
+    assert_eq!(runner.pod.log("cli"), ["stdout F default", "stdout F no newline"]);
     assert_eq!(exec(&node, &runner.id, &["cli"], 0).await.unwrap_err().code(), Code::FailedPrecondition);
 }
 

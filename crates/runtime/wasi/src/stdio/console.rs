@@ -215,7 +215,8 @@ impl Console {
 
     /// Flushes the log and ends all streams after the process has exited.
     pub fn finish(&self) {
-        self.log.flush_partial_lines();
+        // Runs share the log of their runner.
+        self.log.flush_partial_lines(self.captures.get().is_some());
         if let Some(stdin) = &self.stdin {
             stdin.close_read();
         }

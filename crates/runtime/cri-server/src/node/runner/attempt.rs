@@ -14,7 +14,6 @@ use bytes::Bytes;
 use coracle_cri::runs::CHUNK_BYTES_MAX;
 use coracle_cri::runs::v1::Event;
 use coracle_cri::runs::v1::event::Kind;
-use coracle_util::disk_reserve::Unreserved;
 use coracle_util::spool::Spool;
 use coracle_wasi::process::Signals;
 use futures::stream::{self, BoxStream};
@@ -27,8 +26,6 @@ use super::plan::Stop;
 
 /// How long an attempt that no Run records outlives its caller.
 const ABANDONED_TIMEOUT: Duration = Duration::from_secs(60);
-/// The bytes that are stored between two checks of the disk's reserve.
-const DISK_CHECK_BYTES: u64 = 1 << 20;
 /// The most bytes that a follower reads at a time. Any event fits.
 const READ_BYTES_MAX: usize = 2 * CHUNK_BYTES_MAX;
 
@@ -42,7 +39,6 @@ pub(super) struct Attempt {
     /// The first reason to stop it.
     stop: OnceLock<Stop>,
     spool: Spool,
-    spool_dir: Arc<Path>,
     /// The last event, once there is one. Receivers are also notified of all others.
     last: watch::Sender<Option<Kind>>,
     /// Canceled when the call that started it has ended.
@@ -79,7 +75,6 @@ impl Attempt {
             signals: Signals::default(),
             stop: OnceLock::new(),
             spool: Spool::new(Arc::clone(spool_dir)),
-            spool_dir: Arc::clone(spool_dir),
             last: watch::Sender::new(None),
             call_ended: CancellationToken::new(),
             is_followed: AtomicBool::new(false),
@@ -159,9 +154,6 @@ impl Attempt {
     /// If the disk is full, or has only its reserve left.
     pub(super) async fn append(&self, kind: Kind) -> io::Result<()> {
         let record = Event { kind: Some(kind) }.encode_length_delimited_to_vec();
-        if self.spool.len() % DISK_CHECK_BYTES + record.len() as u64 >= DISK_CHECK_BYTES {
-            Unreserved::at(&self.spool_dir)?.check(DISK_CHECK_BYTES)?;
-        }
         self.spool.append(record.into()).await?;
         self.last.send_modify(|_| {});
         Ok(())
