@@ -2,6 +2,7 @@
 //! other servers. The artifact has the tag of an upload, so the App controller deletes it once no Run refers to it.
 
 use std::ops::Range;
+use std::time::Duration;
 
 use axum::body::Body;
 use bytes::Bytes;
@@ -9,7 +10,7 @@ use coracle_api::status::Status;
 use coracle_apps_types::runner::DATA_REPOSITORY;
 use coracle_apps_types::{RunData, names};
 use coracle_cri::runs::CHUNK_BYTES_MAX;
-use coracle_util::image::{CLUSTER_REGISTRY, Digest, Hasher};
+use coracle_util::image::{CLUSTER_REGISTRY, Digest, Hasher, Reference};
 use coracle_util::spool::Spool;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use http::header::{CONTENT_LENGTH, CONTENT_TYPE, RANGE};
@@ -22,6 +23,8 @@ use crate::service::{Handler, user};
 const MANIFEST: &str = "application/vnd.oci.image.manifest.v1+json";
 /// The configuration of an artifact that has none.
 const EMPTY: (&str, &[u8]) = ("application/vnd.oci.empty.v1+json", b"{}");
+/// The registry keeps an image that nothing refers to for ten seconds after a push.
+const RENEWAL_PERIOD: Duration = Duration::from_secs(2);
 /// The most bytes of an error response that are read.
 const ERROR_BYTES_MAX: usize = 16 << 10;
 
@@ -107,6 +110,25 @@ impl Registry {
 
         let image = format!("{CLUSTER_REGISTRY}/{repository}@{digest}");
         Ok(Some(RunData { image, blob: blob.to_string(), size }))
+    }
+
+    /// Keeps an uploaded image from being collected, by pushing its manifest again and again. Returns only if that fails.
+    pub(crate) async fn retain(&self, image: Option<&str>) -> Status {
+        let image = image.and_then(|image| image.parse::<Reference>().ok());
+        let Some((image, Some(digest))) = image.as_ref().map(|image| (image, image.digest())) else {
+            return std::future::pending().await;
+        };
+        let path = format!("/v2/{}/manifests/{}", image.path(), names::upload_tag(&digest.to_hex()));
+        loop {
+            tokio::time::sleep(RENEWAL_PERIOD).await;
+            let renewal = async {
+                let manifest = self.send(Request::get(&path), Body::empty()).await?;
+                self.send(Request::put(&path).header(CONTENT_TYPE, MANIFEST), manifest).await
+            };
+            if let Err(status) = renewal.await {
+                return status;
+            }
+        }
     }
 
     /// Opens a range of stored data; 404 if the registry no longer has it.

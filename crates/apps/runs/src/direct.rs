@@ -19,6 +19,7 @@ use parking_lot::Mutex;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout, timeout_at};
 use tokio_util::sync::CancellationToken;
+use tokio_util::task::TaskTracker;
 
 use crate::collector::{Collector, Progress};
 use crate::data::Data;
@@ -36,12 +37,21 @@ const STORE_PATIENCE: Duration = Duration::from_secs(60);
 /// The answered runs that are not stored yet, and the data of each. Beyond that, a run is stored before its response.
 const UNRECORDED_MAX: usize = 256;
 const UNRECORDED_BYTES_MAX: u64 = 1 << 20;
+/// How long the runs of a namespace are stored first, after the API server has rejected a record.
+const REJECTION_TIME: Duration = Duration::from_secs(600);
 /// How often the registry is tried for the data of one run.
 const PUSHES_MAX: usize = 5;
 
-/// The runs that have been answered, each with a token that is canceled once it is stored.
+/// The runs that this server has to store.
 #[derive(Default)]
-pub(crate) struct Unrecorded(Mutex<HashMap<ObjectKey, CancellationToken>>);
+pub(crate) struct Unrecorded {
+    /// Those that have been answered, each with a token that is canceled once it is stored.
+    answered: Mutex<HashMap<ObjectKey, CancellationToken>>,
+    /// The tasks of all of them. It is closed when the server stops.
+    pub(crate) tasks: TaskTracker,
+    /// When a record of each namespace was last rejected.
+    rejected_at: Mutex<HashMap<String, Instant>>,
+}
 
 type Response = oneshot::Sender<Result<Snapshot, Status>>;
 
@@ -62,28 +72,29 @@ enum Executed {
 }
 
 impl Unrecorded {
+    /// Whether a run of the namespace can be expected to be stored after it has executed.
+    pub(crate) fn accepts(&self, namespace: &str) -> bool {
+        let mut rejected_at = self.rejected_at.lock();
+        rejected_at.retain(|_, time| time.elapsed() < REJECTION_TIME);
+        !self.tasks.is_closed() && !rejected_at.contains_key(namespace)
+    }
+
     /// Waits until the runs that have been answered so far are stored.
-    pub(crate) async fn flush(&self, namespace: Option<&str>) {
-        let is_selected = |key: &ObjectKey| namespace.is_none_or(|namespace| key.namespace == namespace);
-        let tokens: Vec<_> = self
-            .0
-            .lock()
-            .iter()
-            .filter(|(key, _)| is_selected(key))
-            .map(|(_, token)| token.clone())
-            .collect();
-        for token in tokens {
+    pub(crate) async fn flush(&self, namespace: &str) {
+        let mut tokens = self.answered.lock().clone();
+        tokens.retain(|key, _| key.namespace == namespace);
+        for token in tokens.into_values() {
             token.cancelled().await;
         }
     }
 
     fn try_add(&self, run: &Run) -> bool {
-        let mut runs = self.0.lock();
+        let mut runs = self.answered.lock();
         runs.len() < UNRECORDED_MAX && runs.insert(ObjectKey::of(run), CancellationToken::new()).is_none()
     }
 
     fn remove(&self, run: &Run) {
-        self.0.lock().remove(&ObjectKey::of(run)).inspect(|token| token.cancel());
+        self.answered.lock().remove(&ObjectKey::of(run)).inspect(|token| token.cancel());
     }
 }
 
@@ -96,11 +107,12 @@ pub(crate) async fn execute(
     let reservation = service.usages.reserve(&run)?;
     let (response, responded) = oneshot::channel();
     let shutdown = service.shutdown.clone();
+    let tasks = service.unrecorded.tasks.clone();
     let task = async move {
         let _reservation = reservation;
         complete(&service, run, files, Instant::now() + patience, response).await;
     };
-    tokio::spawn(shutdown.run_until_cancelled_owned(Box::pin(task)));
+    tasks.spawn(shutdown.run_until_cancelled_owned(Box::pin(task)));
 
     match timeout(patience + STORE_PATIENCE, responded).await {
         Ok(Ok(result)) => result,
@@ -117,8 +129,8 @@ async fn complete(service: &Service, mut run: Run, files: Spool, deadline: Insta
         Executed::Ended { run, data } => answer_and_record(service, run, data, response).await,
         Executed::Queued => {
             run.spec.task = Some(task);
-            let stored = async { create(service, &service.with_stored_files(run, files).await?).await };
-            let _ = response.send(stored.await.map(Snapshot::from));
+            // A repeated write could create the Run again, after it has executed and expired.
+            let _ = response.send(service.store(run, files).await.map(Snapshot::from));
         }
         Executed::Sent { run, lease, events } => {
             let stored = create(service, &run).await;
@@ -210,6 +222,7 @@ async fn answer_and_record(service: &Service, mut run: Run, data: Option<Data>, 
     tokio::task::yield_now().await;
     if let Err(status) = record(service, run, data).await {
         tracing::warn!(run = %ObjectKey::of(&*answered), error = status.message, "failed to store a run");
+        service.unrecorded.rejected_at.lock().insert(namespace(&answered).to_owned(), Instant::now());
     }
     service.unrecorded.remove(&answered);
 }
@@ -242,7 +255,7 @@ pub(crate) async fn store_output(
     }
 }
 
-/// Retries until the Run is stored or rejected. Its name is random, so one that exists is this one.
+/// Retries until a Run without a task is stored or rejected. Its name is random, so one that exists is this one.
 async fn create(service: &Service, run: &Run) -> Result<Run, Status> {
     let api = service.api(run);
     let mut backoff = new_backoff();

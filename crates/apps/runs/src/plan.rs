@@ -9,6 +9,8 @@ use jiff::Timestamp;
 
 /// How long an attempt may wait for a pod, in seconds. The run then fails.
 const START_PATIENCE_S: i64 = 1800;
+/// The longest time limit that a request can have, in seconds.
+const TIME_LIMIT_MAX_S: i64 = 24 * 3600;
 /// The pause before the first retry, in seconds. It doubles up to the maximum.
 const RETRY_MIN_S: i64 = 1;
 const RETRY_MAX_S: i64 = 300;
@@ -69,6 +71,16 @@ pub(crate) fn next_step(run: &Run, now: Timestamp) -> Step {
             Step::Finish(Outcome::without_code(RunReason::Timeout, message))
         }
     }
+}
+
+/// When an attempt should have ended, even if it had to wait for its pod and for its image. Its node may be unreachable
+/// without its pod ever being evicted.
+pub(crate) fn attempt_deadline(run: &Run) -> Option<Timestamp> {
+    let limit_s = match &run.spec.task {
+        Some(task) => task.time_limit_seconds?.into(),
+        None => TIME_LIMIT_MAX_S,
+    };
+    Some(object::after(run.status.retry_at.unwrap_or(run.spec.requested_at), 2 * START_PATIENCE_S + limit_s))
 }
 
 /// The run with the reason why it has no pod, unless it already has that or needs none.

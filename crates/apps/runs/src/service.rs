@@ -111,7 +111,11 @@ impl Runs {
         let service = self.0.service.get().cloned();
         Box::pin(async move {
             let Some(service) = service else { return };
-            let both = async { tokio::join!(service.unrecorded.flush(None), service.pools.delete_idle()) };
+            service.unrecorded.tasks.close();
+            let both = async {
+                service.unrecorded.tasks.wait().await;
+                service.pools.delete_idle().await;
+            };
             if tokio::time::timeout(FINISH_PATIENCE, both).await.is_err() {
                 tracing::warn!("timed out storing the last runs");
             }
@@ -132,8 +136,7 @@ impl Runs {
         Box::pin(async move {
             let service = self.service().await;
             let _reservation = service.usages.reserve(&run)?;
-            let run = service.with_stored_files(run, files).await?;
-            service.api(&run).create(&PostParams::default(), &run).await.map_err(to_status)
+            service.store(run, files).await
         })
     }
 
@@ -148,7 +151,13 @@ impl Runs {
         files: Spool,
         patience: Duration,
     ) -> BoxFuture<'_, Result<Snapshot, Status>> {
-        Box::pin(async move { direct::execute(self.service().await, run, files, patience).await })
+        Box::pin(async move {
+            let service = self.service().await;
+            if !service.unrecorded.accepts(namespace(&run)) {
+                return Ok(self.submit(run, files).await?.into());
+            }
+            direct::execute(service, run, files, patience).await
+        })
     }
 
     /// Watches a Run from the given version on.
@@ -189,7 +198,7 @@ impl Runs {
     pub fn list<'a>(&'a self, namespace: &'a str) -> BoxFuture<'a, Result<Vec<Arc<Run>>, Status>> {
         Box::pin(async move {
             let service = self.service().await;
-            let _ = tokio::time::timeout(RECORD_PATIENCE, service.unrecorded.flush(Some(namespace))).await;
+            let _ = tokio::time::timeout(RECORD_PATIENCE, service.unrecorded.flush(namespace)).await;
             service.catch_up(namespace).await
         })
     }
@@ -291,13 +300,18 @@ impl Service {
         Api::namespaced(self.client.clone(), namespace(run))
     }
 
-    /// Pushes the contents of a run's input files, and refers to them in its task.
-    pub(crate) async fn with_stored_files(&self, mut run: Run, files: Spool) -> Result<Run, Status> {
-        let data = self.registry.store(namespace(&run), &Data::from(vec![files])).await?;
+    /// Pushes the contents of a run's input files, and then creates the Run.
+    pub(crate) async fn store(&self, mut run: Run, files: Spool) -> Result<Run, Status> {
+        let files = Data::from(vec![files]);
+        let data = tokio::select! {
+            biased;
+            data = self.registry.store(namespace(&run), &files) => data?,
+            status = self.registry.retain(run.spec.module.as_deref()) => return Err(status),
+        };
         if let Some(task) = &mut run.spec.task {
             task.data = data;
         }
-        Ok(run)
+        self.api(&run).create(&PostParams::default(), &run).await.map_err(to_status)
     }
 
     /// Lists from the informer, once that has caught up with a consistent read. Decoding tens of thousands of Runs for

@@ -183,7 +183,7 @@ impl Driver {
     }
 
     /// Writes that the attempt is running, and passes on a request to stop. Returns `None` if another leader has recorded
-    /// its end, or the cause if its node cannot be told to stop.
+    /// its end, or the cause if its node cannot be told to stop or is overdue.
     async fn steer(&mut self, attempt: &RunAttempt, started: &Notify) -> Result<Option<String>, Status> {
         // A client waits for this state before it attaches.
         let is_attached = self.observer.run().spec.streams != RunStreams::Collected;
@@ -195,6 +195,7 @@ impl Driver {
         });
         let mut is_running = self.observer.run().status.state == RunState::Running;
         let mut is_stopping = false;
+        let deadline = plan::attempt_deadline(self.observer.run());
         while is_current(self.observer.run(), attempt) {
             if self.observer.run().spec.stop.is_some() && !is_stopping {
                 is_stopping = true;
@@ -204,6 +205,12 @@ impl Driver {
             }
             tokio::select! {
                 changed = self.observer.changed() => changed?,
+                // A new leader first asks the node for the result.
+                () = sleep(deadline.map_or(Duration::ZERO, time_until).max(NODE_PATIENCE)), if deadline.is_some() => {
+                    if deadline < Some(Timestamp::now()) {
+                        return Ok(Some(format!("node {} has not reported a result in time", attempt.node)));
+                    }
+                }
                 () = &mut running, if !is_running => {
                     is_running = true;
                     self.update(&|run| is_current(run, attempt).then(|| plan::started(run))).await?;

@@ -14,6 +14,9 @@ const DELIVERED_MAX: usize = 100;
 const DELIVERED_SHARE_DIVISOR: u64 = 2;
 /// How long an awaited run remains in any case, so that its client can read it, in seconds.
 const AWAITED_MIN_S: i64 = 10;
+/// The same for output that is too long for one response, and so has to be fetched.
+const LONG_OUTPUT_MIN_S: i64 = 60;
+const LONG_OUTPUT_BYTES: u64 = 1 << 20;
 
 /// A time and the UID of a Run.
 type Key = (Timestamp, String);
@@ -86,6 +89,9 @@ fn key(run: &Run, seconds_after_end: i64) -> Key {
 
 /// The deadline of a run that newer ones have displaced.
 fn early_key(run: &Run) -> Key {
+    if run.status.output.data.as_ref().is_some_and(|data| data.size > LONG_OUTPUT_BYTES) {
+        return key(run, LONG_OUTPUT_MIN_S);
+    }
     key(run, if run.spec.delivery == Some(Delivery::Awaited) { AWAITED_MIN_S } else { 0 })
 }
 

@@ -1,10 +1,11 @@
 //! This server's runner pods. Runs that need the same pod form a pool, and take turns in its pods.
 //!
 //! A pod has the limits of one run, so the API server's quotas and the scheduler decide how many runs execute. `starter`
-//! adds pods while runs wait, and `plan` decides when an idle one is deleted. The pods of a server that has crashed exit
+//! adds pods while runs wait, within the `shares` of their namespaces, and `plan` decides when an idle one is deleted. The pods of a server that has crashed exit
 //! after their linger time.
 
 mod plan;
+mod shares;
 mod starter;
 
 use std::collections::{HashMap, VecDeque};
@@ -23,12 +24,16 @@ use tokio::sync::{oneshot, watch};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
+use self::shares::Shares;
 use crate::service::{is_rejection, namespace, new_backoff, to_status};
 
 /// The index of pods that no node has room for. Its only key is empty.
 const UNSCHEDULABLE: &str = "unschedulable";
 /// How often idle pods are checked.
 const CHECK_PERIOD: Duration = Duration::from_millis(500);
+/// How old the shares may be when a pod is added, and when idle pods are checked. Computing them reads every pod.
+const SHARES_AGE_TO_ADD: Duration = Duration::from_millis(200);
+const SHARES_AGE_TO_CHECK: Duration = Duration::from_secs(3);
 
 /// The pools of one server.
 pub(crate) struct Pools {
@@ -40,6 +45,7 @@ pub(crate) struct Pools {
     /// Distinguishes the names of these pools from those of other servers.
     server: u64,
     pools: Mutex<HashMap<Arc<str>, Pool>>,
+    shares: Mutex<Option<(Instant, Shares)>>,
     shutdown: CancellationToken,
 }
 
@@ -126,6 +132,7 @@ impl Pools {
             quotas: informers.get(),
             server: rand::random(),
             pools: Mutex::default(),
+            shares: Mutex::default(),
             shutdown,
         })
     }
@@ -254,24 +261,35 @@ impl Pools {
         }))
     }
 
+    fn with_shares<T>(&self, age_max: Duration, action: impl FnOnce(&mut Shares) -> T) -> T {
+        let mut cached = self.shares.lock();
+        cached.take_if(|(computed_at, _)| computed_at.elapsed() > age_max);
+        let compute = || (Instant::now(), Shares::new(&self.nodes.list(), &self.pods.list()));
+        action(&mut cached.get_or_insert_with(compute).1)
+    }
+
     /// Returns when no pool is left.
     async fn check_periodically(self: Arc<Self>) {
         loop {
             tokio::time::sleep(CHECK_PERIOD).await;
             let unschedulable = self.pods.by_index(UNSCHEDULABLE, "");
-            let mut pools = self.pools.lock();
-            pools.retain(|name, pool| self.check(name, pool, &unschedulable));
-            if pools.is_empty() {
+            let is_in_use = self.with_shares(SHARES_AGE_TO_CHECK, |shares| {
+                let mut pools = self.pools.lock();
+                pools.retain(|name, pool| self.check(name, pool, &unschedulable, shares));
+                !pools.is_empty()
+            });
+            if !is_in_use {
                 return;
             }
         }
     }
 
     /// Deletes the pods that have been idle for too long, and returns whether the pool is still in use.
-    fn check(&self, name: &str, pool: &mut Pool, unschedulable: &[Arc<Pod>]) -> bool {
+    fn check(&self, name: &str, pool: &mut Pool, unschedulable: &[Arc<Pod>], shares: &Shares) -> bool {
         let is_foreign = |pod: &Arc<Pod>| object::label(&pod.metadata, runner::POOL_LABEL) != Some(name);
-        pool.is_contended =
-            unschedulable.iter().any(is_foreign) || !self.quotas.list_in(&pool.namespace).is_empty();
+        pool.is_contended = unschedulable.iter().any(is_foreign)
+            || shares.is_exhausted(&pool.namespace)
+            || !self.quotas.list_in(&pool.namespace).is_empty();
 
         let idle_max = plan::idle_max(pool.is_contended);
         for runner in pool

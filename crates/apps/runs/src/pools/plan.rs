@@ -30,8 +30,10 @@ pub(super) enum Startup {
     Waiting(Option<Obstacle>),
     Ready(RunAttempt),
     /// Another pod would fail in the same way.
+    Invalid(String),
+    /// Its node or another container has failed to start it.
     Failed(String),
-    /// Another pod may succeed.
+    /// It was removed, and is replaced.
     Lost,
 }
 
@@ -91,6 +93,9 @@ pub(super) fn startup(pod: &Pod, container: &str) -> Startup {
         return match reason {
             FailureReason::RegistryUnavailable => waiting(RunObstacle::RegistryUnavailable, message),
             FailureReason::Interrupted | FailureReason::Completed => Startup::Lost,
+            FailureReason::InvalidImage
+            | FailureReason::InvalidConfiguration
+            | FailureReason::VolumeMissing => Startup::Invalid(message),
             _ => Startup::Failed(message),
         };
     }
@@ -138,7 +143,7 @@ mod tests {
         let ready = startup(with_state(json!({"running": {}})));
         assert!(matches!(&ready, Startup::Ready(attempt) if attempt.container_id == "1"), "{ready:?}");
         let failed = startup(with_state(json!({"waiting": {"reason": "CreateContainerConfigError"}})));
-        assert!(matches!(failed, Startup::Failed(_)), "{failed:?}");
+        assert!(matches!(failed, Startup::Invalid(_)), "{failed:?}");
         let condition = json!({"type": "PodScheduled", "status": "False", "reason": "Unschedulable"});
         assert!(matches!(startup(json!({"conditions": [condition]})), Startup::Waiting(Some(_))));
     }

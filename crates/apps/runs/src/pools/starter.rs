@@ -12,7 +12,7 @@ use kube::api::PostParams;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::plan::{self, Startup};
-use super::{Obstacle, Pools, Template, Waiter};
+use super::{Obstacle, Pools, SHARES_AGE_TO_ADD, Template, Waiter};
 use crate::service::{is_rejection, to_status};
 
 /// The pods of a pool that start at a time. While there is an obstacle, it is one, so that a long queue does not get
@@ -44,9 +44,13 @@ impl Pools {
                 self.report(&template, None);
                 self.add(&template, attempt);
             }
+            Startup::Invalid(message) => {
+                self.report(&template, None);
+                self.fail_waiters(&template, &message, usize::MAX);
+            }
             Startup::Failed(message) => {
                 self.report(&template, None);
-                self.fail_waiters(&template, &message);
+                self.fail_waiters(&template, &message, 1);
             }
             Startup::Waiting(_) | Startup::Lost => sleep(PAUSE).await,
         }
@@ -63,8 +67,15 @@ impl Pools {
     /// Unless the pod becomes ready, it is deleted.
     async fn start_pod(&self, template: &Template) -> Startup {
         let Ok(pod) = new_pod(template) else {
-            return Startup::Failed("the run has an invalid pod".to_owned());
+            return Startup::Invalid("the run has an invalid pod".to_owned());
         };
+        if !self.with_shares(SHARES_AGE_TO_ADD, |shares| shares.try_add(&template.namespace, &pod)) {
+            let message =
+                "waiting for other runs of the namespace, which hold its share of the cluster".to_owned();
+            self.report(template, Some(Obstacle { kind: RunObstacle::Unschedulable, message }));
+            return Startup::Lost;
+        }
+
         let name = object::name(&pod.metadata);
         let container =
             pod.spec.iter().flat_map(|spec| &spec.containers).next().map_or("", |first| first.name.as_str());
@@ -136,12 +147,13 @@ impl Pools {
         });
     }
 
-    /// Other uploaded modules may be able to start.
-    fn fail_waiters(self: &Arc<Self>, template: &Template, message: &str) {
-        let failed = self.with_pool(&template.pool, &template.namespace, |pool| {
-            let (failed, others) =
-                pool.waiters.drain(..).partition(|waiter: &Waiter| waiter.template.pod == template.pod);
-            pool.waiters = others;
+    /// Fails up to `count` runs that need exactly this pod. Other uploaded modules may be able to start.
+    fn fail_waiters(self: &Arc<Self>, template: &Template, message: &str, count: usize) {
+        let failed: Vec<Waiter> = self.with_pool(&template.pool, &template.namespace, |pool| {
+            let mut waiters = Vec::from(std::mem::take(&mut pool.waiters));
+            let failed =
+                waiters.extract_if(.., |waiter| waiter.template.pod == template.pod).take(count).collect();
+            pool.waiters = waiters.into();
             failed
         });
         for waiter in failed {
