@@ -8,7 +8,7 @@ use coracle_api::status::Status;
 use coracle_api::user::UserInfo;
 use coracle_hint::Message;
 use futures::future::BoxFuture;
-use http::{HeaderMap, Request, Response};
+use http::{HeaderMap, Method, Request, Response};
 
 use crate::api::{self, Failure};
 use crate::backends::{KeyValues, VolumeBackups};
@@ -46,6 +46,13 @@ impl Service {
     pub fn serves(path: &str) -> bool {
         let collection = path.strip_prefix("/coracle/v1/namespaces/").and_then(|rest| rest.split('/').nth(1));
         path == api::OPENAPI_PATH || matches!(collection, Some("apps" | "modules" | "runs" | "tokens"))
+    }
+
+    /// Whether a request starts a run. It mostly waits, and the service limits the memory for its body.
+    #[must_use]
+    pub fn starts_run(method: &Method, path: &str) -> bool {
+        let segments: Vec<&str> = path.split('/').skip(5).take(4).collect();
+        method == Method::POST && matches!(segments[..], ["runs"] | ["apps", _, "runs"])
     }
 
     /// The response to a request without valid credentials.

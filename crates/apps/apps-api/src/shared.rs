@@ -16,6 +16,8 @@ const LISTS_PER_NAMESPACE_MAX: usize = 2;
 /// The bytes of the files that requests for runs are sending. A namespace gets up to half of what is free, and 429
 /// beyond that.
 const RUN_FILES_BYTES_MAX: usize = 1 << 30;
+/// The same for the part of their bodies that is in memory.
+const RUN_BODIES_BYTES_MAX: usize = 512 << 20;
 /// SQL requests in progress, in total and for one namespace. Others wait before their body is read.
 const SQL_REQUESTS_MAX: usize = 32;
 const SQL_REQUESTS_PER_NAMESPACE_MAX: usize = 2;
@@ -29,6 +31,7 @@ pub(crate) struct Shared {
     pub(crate) lists: Turns,
     pub(crate) runs: Arc<OnceLock<coracle_runs::Runs>>,
     pub(crate) run_files: Quota,
+    pub(crate) run_bodies: Quota,
     pub(crate) admitted: Admitted,
     pub(crate) seen_modules: SeenModules,
     pub(crate) sql_requests: Turns,
@@ -48,6 +51,7 @@ impl Shared {
             lists: Turns::new(LISTS_MAX, LISTS_PER_NAMESPACE_MAX),
             runs,
             run_files: Quota::new(RUN_FILES_BYTES_MAX),
+            run_bodies: Quota::new(RUN_BODIES_BYTES_MAX),
             admitted: Admitted::new(),
             seen_modules: SeenModules::new(),
             sql_requests: Turns::new(SQL_REQUESTS_MAX, SQL_REQUESTS_PER_NAMESPACE_MAX),

@@ -15,7 +15,7 @@ use coracle_backup_service::VolumeBackupApi;
 use coracle_wasi::inspection::{self, JobError};
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
-use http::{Request, Response};
+use http::{Method, Request, Response};
 use tokio_util::sync::CancellationToken;
 
 /// Serves the applications API on the API server's port.
@@ -24,6 +24,10 @@ pub(crate) struct AppsMount(pub(crate) Service);
 impl Mount for AppsMount {
     fn serves(&self, path: &str) -> bool {
         Service::serves(path)
+    }
+
+    fn is_long_running(&self, method: &Method, path: &str) -> bool {
+        Service::starts_run(method, path)
     }
 
     fn handle<'a>(&'a self, access: &'a dyn Access, request: Request<Body>) -> BoxFuture<'a, Response<Body>> {

@@ -3,7 +3,7 @@
 
 use std::ops::RangeInclusive;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use aide::axum::ApiRouter;
 use aide::axum::routing::{ApiMethodRouter, get_with, post_with};
@@ -46,6 +46,8 @@ const TIME_LIMITS: RangeInclusive<Duration> = Duration::from_secs(1)..=TIME_LIMI
 const RETENTIONS: RangeInclusive<Duration> = Duration::from_secs(10)..=Duration::from_secs(24 * 3600);
 /// How long the response to a request with `attach` waits for the run to start, which saves its client from polling.
 const ATTACH_PATIENCE: Duration = Duration::from_secs(3);
+/// If the body of a request takes longer to arrive, its application is read again.
+const APP_AGE_MAX: Duration = Duration::from_millis(100);
 
 pub(super) fn routes() -> ApiRouter {
     let of_app = post_with(run_app, |operation| {
@@ -245,15 +247,24 @@ fn form_type<F>(content: &Content<F>) -> Option<String> {
     (content.media_type() == FORM).then(|| content.content_type.clone())
 }
 
-async fn start(runs: Runs, request: Start, form_type: Option<String>, body: Body) -> Result<Reply<Run, 201>> {
-    let release = runs.serving_release().await?;
+async fn start(
+    mut runs: Runs,
+    request: Start,
+    form_type: Option<String>,
+    body: Body,
+) -> Result<Reply<Run, 201>> {
+    let opened_at = Instant::now();
+    let mut release = runs.serving_release().await?;
     let accepted = Accepted {
         files: runs.authorize(&request, release.as_deref())?,
         module: matches!(&request.program, Program::Module { image, .. } if image.is_empty()),
     };
     let input = runs.read_input(body, form_type.as_deref(), accepted).await?;
+    if opened_at.elapsed() > APP_AGE_MAX {
+        (runs, release) = runs.refresh(&request, &input).boxed().await?;
+    }
 
-    let started_at = tokio::time::Instant::now();
+    let started_at = Instant::now();
     let Start { wait, streams, attach, .. } = request;
     let mut snapshot = runs.start(request, release.as_deref(), input).await?;
     if streams {

@@ -4,7 +4,7 @@ use std::collections::HashSet;
 use std::convert::Infallible;
 use std::time::Duration;
 
-use axum::body::{Body, BodyDataStream};
+use axum::body::{Body, BodyDataStream, HttpBody as _};
 use bytes::Bytes;
 use coracle_api::status::Status;
 use coracle_apps_types::RunFile;
@@ -34,7 +34,7 @@ pub(crate) struct Input {
     /// The contents of the files, in order.
     pub(super) contents: Spool,
     hasher: Hasher,
-    /// The contents count against the server's limit until the run has started or is stored.
+    /// The body counts against the server's limits until the run has started or is stored.
     shares: Vec<Share>,
 }
 
@@ -70,13 +70,16 @@ impl Runs {
         form_type: Option<&str>,
         accepted: Accepted,
     ) -> Result<Input, Status> {
+        let declared = body.size_hint().upper().and_then(|bytes| usize::try_from(bytes).ok());
+        let buffered = declared.unwrap_or(usize::MAX).min(REQUEST_BYTES_MAX + UNPARSED_BYTES_MAX);
+        let share = self.caller.shared.run_bodies.try_take(&self.id.namespace, buffered);
         let mut input = Input {
             module: None,
             stdin: Bytes::new(),
             files: Vec::new(),
             contents: self.service.new_spool(),
             hasher: Hasher::default(),
-            shares: Vec::new(),
+            shares: vec![share.ok_or_else(busy)?],
         };
         match form_type {
             Some(content_type) => {
@@ -155,7 +158,6 @@ impl Runs {
                 )));
             }
             let share = self.caller.shared.run_files.try_take(&self.id.namespace, chunk.len());
-            let busy = || Status::too_many_requests("too many files in flight, please try again later", 1);
             input.shares.push(share.ok_or_else(busy)?);
             input.hasher.update(&chunk);
 
@@ -218,6 +220,10 @@ fn file_path(field: &Field<'_>, earlier: &mut HashSet<String>) -> Result<String,
         return Err(Status::too_large(format!("limit is {FILES_MAX} files")));
     }
     Ok(path.to_owned())
+}
+
+fn busy() -> Status {
+    Status::too_many_requests("too much input of runs in flight, please try again later", 1)
 }
 
 fn invalid_form(cause: impl std::fmt::Display) -> Status {

@@ -58,16 +58,17 @@ pub(crate) enum Program {
 impl Runs {
     /// Checks the parameters that need the deploy role, and returns whether the request may have files.
     ///
-    /// The run role supplies only standard input, unless the job allows more. Files can replace those of the image.
+    /// The run role supplies only standard input, unless the job allows more. Only a sandbox accepts its files,
+    /// because they can replace the code in the image.
     pub(crate) fn authorize(&self, request: &Start, release: Option<&Release>) -> Result<bool, Status> {
         let (Some(app), false) = (&self.app, self.may_deploy) else { return Ok(true) };
         let template = release.map(|release| &release.spec.template);
-        let allowed: &[&str] =
-            match (app.spec.run_overrides, template.is_some_and(|template| template.sandbox)) {
-                (true, _) => &["arg", "timeLimit", "env", "retries"],
-                (false, true) => &["arg", "timeLimit"],
-                (false, false) => &[],
-            };
+        let is_sandbox = template.is_some_and(|template| template.sandbox);
+        let allowed: &[&str] = match (app.spec.run_overrides, is_sandbox) {
+            (true, _) => &["arg", "timeLimit", "env", "retries"],
+            (false, true) => &["arg", "timeLimit"],
+            (false, false) => &[],
+        };
 
         let overridden = request.overrides.set.iter().map(|(setting, _)| setting.parameter);
         let mut parameters: Vec<&str> = overridden.collect();
@@ -87,8 +88,23 @@ impl Runs {
 
         match parameters.last() {
             Some(parameter) => Err(self.requires_deploy_role(parameter)),
-            None => Ok(!allowed.is_empty()),
+            None => Ok(is_sandbox),
         }
+    }
+
+    /// Reads and authorizes everything again, because the application may have changed during an upload.
+    pub(crate) async fn refresh(
+        &self,
+        request: &Start,
+        input: &Input,
+    ) -> Result<(Self, Option<Arc<Release>>), Status> {
+        let name = self.app.as_ref().map(|_| self.id.name.as_str());
+        let runs = Self::open(self.caller.clone(), "create", &self.id.namespace, name).await?;
+        let release = runs.serving_release().await?;
+        if !runs.authorize(request, release.as_deref())? && !input.files.is_empty() {
+            return Err(self.requires_deploy_role("files"));
+        }
+        Ok((runs, release))
     }
 
     /// Starts an authorized run. If an earlier request had the same idempotency key, this returns that run.

@@ -59,6 +59,11 @@ pub trait Mount: Send + Sync {
         false
     }
 
+    /// Whether a request holds little while it waits. It then counts as a stream, of which a user can have far more.
+    fn is_long_running(&self, _method: &Method, _path: &str) -> bool {
+        false
+    }
+
     /// Whether the audit policy applies to a request.
     fn is_audited(&self, _user: &UserInfo, _method: &Method) -> bool {
         true

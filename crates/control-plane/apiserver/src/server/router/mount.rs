@@ -112,7 +112,10 @@ pub(super) async fn serve(
     if mount.is_audited(&user, &parts.method) {
         audit_received(parts, info, &user).await;
     }
-    let share = chain.reserve_mount_request(parts, &user)?;
+    let share = match mount.is_long_running(&parts.method, parts.uri.path()) {
+        true => chain.reserve_long_running(parts, info, &user)?,
+        false => chain.reserve_mount_request(parts, &user)?,
+    };
     let running = chain.track_long_running(parts, info);
     let request = Request::from_parts(parts.clone(), body);
     let access = ChainAccess { chain: Arc::clone(chain), user };
