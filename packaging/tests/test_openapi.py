@@ -233,6 +233,9 @@ def valid_requests(http):
     backup = call("POST", "apps/web/backups")["name"]
     app_run = request("job", run=call("POST", "apps/job/runs", params=wait)["name"])
     module_run = request(run=call("POST", "runs", params={"image": IMAGE, **wait})["name"])
+    writes = {"arg": "write:/output/a=b", **wait}
+    app_file = request("job", run=call("POST", "apps/job/runs", params=writes)["name"], path="a")
+    module_file = request(run=call("POST", "runs", params={"image": IMAGE, **writes})["name"], path="a")
     value = {"store": "default", "key": "key"}
     json_type = "application/json"
 
@@ -245,6 +248,8 @@ def valid_requests(http):
         "listAppRuns": request("job"),
         **dict.fromkeys(["getAppRun", "getAppRunStdout", "getAppRunStderr", "attachAppRun", "cancelAppRun"], app_run),
         "runModule": request(body=MODULE.read_bytes(), query=wait),
+        "getAppRunFile": app_file,
+        "getModuleRunFile": module_file,
         "listModuleRuns": request(),
         **dict.fromkeys(["getModuleRun", "getModuleRunStdout", "getModuleRunStderr"], module_run),
         **dict.fromkeys(["attachModuleRun", "cancelModuleRun"], module_run),

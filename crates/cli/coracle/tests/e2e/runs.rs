@@ -65,10 +65,105 @@ async fn modules_run_to_completion() {
     assert!(stderr.ends_with("b\n"), "{stderr}");
     assert!(expect_exit(139, &mut cluster.script("coracle run trap.wasm")).1.contains("trapped"));
 
-    // A quota rejects the request itself.
-    cluster.sh("kubectl create quota small --hard limits.memory=32Mi");
-    cluster.until("kubectl get quota small -o jsonpath='{.status.hard}'", "32Mi").await;
-    api.expect(403, "POST runs", "-T trap.wasm");
+    // Runs with the same limits share a pod, whatever their module and arguments.
+    assert_eq!(run("memory=48Mi", "-T trap.wasm")["pod"], run("memory=48Mi&arg=pwd", "-T cli.wasm")["pod"]);
+    assert_eq!(cluster.sh("kubectl get jobs -o name"), "");
+
+    // A run that a quota could never admit is rejected. Others take turns.
+    cluster
+        .sh("kubectl create namespace small; kubectl -n small create quota small --hard limits.memory=32Mi");
+    cluster.until("kubectl -n small get quota small -o jsonpath='{.status.hard}'", "32Mi").await;
+    let start = "coracle run -n small cli.wasm --detach";
+    assert!(expect_exit(1, &mut cluster.script(start)).1.contains("exceeded quota"));
+    let first = cluster.sh(&format!("{start} --memory 32Mi -- sleep:600000"));
+    cluster.until(&format!("kubectl -n small get run {first}"), "Running").await;
+    let second = cluster.sh(&format!("{start} --memory 24Mi -- echo:second"));
+    cluster.until(&format!("kubectl -n small get run {second} -o yaml"), "exceeded quota").await;
+    cluster.sh(&format!("coracle app runs cancel {first} -n small --modules"));
+    assert_eq!(cluster.sh(&format!("coracle app runs show {second} -n small --modules")), "second");
+}
+
+// Threat model: Runs
+#[tokio::test]
+async fn files_go_in_and_out() {
+    let Some(cluster) = Cluster::shared_with_tools() else { return };
+    cluster.sh("coracle deploy coracle.local/samples/cli --name files --type job");
+    let api = cluster.rest("ci --role deploy");
+    let run =
+        |query: &str, flags: &str| api.expect(201, &format!("POST apps/files/runs?wait=true&{query}"), flags);
+    let path_of = |run: &Value| format!("apps/files/runs/{}", run["name"].as_str().unwrap());
+
+    // A small result is in the response, and a link is reported instead of followed.
+    cluster.write("in.csv", "a,b");
+    let steps = "arg=cat:data/in.csv&arg=write:/output/sum.txt=3&arg=symlink:/etc/hosts=/output/link";
+    let small = run(steps, "-F 'file=@in.csv;filename=data/in.csv'");
+    assert_eq!(small["stdout"], "a,b");
+    assert_eq!(small["files"], json!([{"path": "sum.txt", "size": 1, "content": "3"}]));
+    assert!(small["filesError"].as_str().unwrap().contains("link"), "{small}");
+    assert_eq!(api.expect(200, &format!("GET {}", path_of(&small)), ""), small);
+    api.expect(404, &format!("GET {}/files/link", path_of(&small)), "");
+    assert_eq!(run("arg=cat:data/in.csv", "")["exitCode"], 1, "the next run has none of the files");
+
+    // Large files pass through the registry if the run is stored first. A retry has its input.
+    let bytes: Vec<u8> = (0..=250).cycle().take(3 << 20).collect();
+    std::fs::write(cluster.path("large"), bytes).unwrap();
+    let steps = "arg=cat:large&arg=rename:large=/output/copy&arg=exit:1";
+    let large = run(&format!("{steps}&retries=1"), "-F file=@large");
+    assert_eq!(json!([large["attempts"], large["truncated"]]), json!([2, true]), "{}", large["message"]);
+    assert_eq!(large["files"], json!([{"path": "copy", "size": 3 << 20}]));
+
+    // The result does not depend on the pod.
+    cluster.sh("kubectl delete pods --all");
+    for part in ["stdout", "files/copy"] {
+        cluster.sh(&format!("{} | cmp - large", api.curl(&format!("GET {}/{part}", path_of(&large)), "")));
+    }
+    cluster.sh("coracle run -a files --file large --output-dir out -- rename:large=/output/a </dev/null; cmp large out/a");
+
+    for form in
+        ["-F 'file=@in.csv;filename=../a'", "-F file=@in.csv -F file=@in.csv", "-F file=text", "-F other=1"]
+    {
+        api.expect(400, "POST apps/files/runs", form);
+    }
+    let keyed = |code, file: &str| {
+        api.expect(
+            code,
+            "POST apps/files/runs?wait=true",
+            &format!("-H 'Idempotency-Key: a' -F 'file=@{file};filename=a'"),
+        )
+    };
+    assert_eq!(keyed(201, "in.csv"), keyed(201, "in.csv"));
+    keyed(422, "large");
+}
+
+// Threat model: Runs
+#[tokio::test]
+async fn a_run_outlasts_a_release_but_not_its_pod() {
+    let Some(cluster) = Cluster::shared_with_tools() else { return };
+    let deploy =
+        "coracle deploy coracle.local/samples/cli --name slow --type job -- echo:started sleep:600000";
+    cluster.sh(deploy);
+    let api = cluster.rest("ci --role deploy");
+
+    // The client stops waiting, so the run is stored and the controller follows it.
+    let run = api.expect(202, "POST apps/slow/runs?wait=true&timeout=500ms", "");
+    let path = format!("apps/slow/runs/{}", run["name"].as_str().unwrap());
+    let mut follower =
+        Process::spawn(&mut cluster.script(&api.curl(&format!("GET {path}/stdout?follow=true"), "-N")));
+    follower.wait_for_line("started");
+
+    cluster.sh(&format!("{deploy} echo:second"));
+    let running = api.expect(200, &format!("GET {path}"), "");
+    assert_eq!(json!([running["state"], running["stdout"]]), json!(["Running", "started\n"]));
+
+    cluster.sh(&format!("kubectl delete pod {}", running["pod"].as_str().unwrap()));
+    let ended = api.expect(200, &format!("GET {path}?wait=true"), "");
+    assert_eq!(outcome(&ended), json!(["Failed", "Interrupted", null]));
+    assert_eq!(json!([ended["attempts"], ended["stdout"]]), json!([1, "started\n"]));
+    follower.wait();
+
+    let change =
+        format!("kubectl patch run {} --type merge -p '{{\"status\": {{\"exitCode\": 0}}}}'", run["name"]);
+    expect_exit(1, &mut cluster.script(&change));
 }
 
 // Threat model: Runs
@@ -102,6 +197,14 @@ async fn jobs_run_with_the_run_role() {
 
     cluster.sh("coracle deploy cli.wasm --name echo --run-overrides");
     api.expect(403, "POST apps/echo/runs?command=cli", "");
+    api.expect(403, "POST apps/echo/runs", "-F file=@cli.wasm");
+
+    // One token can have more runs in flight than other requests.
+    let start = api.curl("POST apps/echo/runs?wait=true&arg=sleep:20", "-o /dev/null -w '%{http_code}\\n'");
+    let url = start.split_whitespace().find(|word| word.contains("/runs?")).unwrap();
+    let burst =
+        format!("{start} --parallel --parallel-max 100 {}", format!("-o /dev/null {url} ").repeat(99));
+    assert_eq!(cluster.sh(&format!("{burst} | uniq")), "201");
     let slow = api.expect(202, "POST apps/echo/runs?arg=echo:started&arg=sleep:600000&retention=10s", "");
     let path = format!("apps/echo/runs/{}", slow["name"].as_str().unwrap());
     cluster.until(&api.curl(&format!("GET {path}/stdout"), ""), "started").await;
@@ -112,11 +215,13 @@ async fn jobs_run_with_the_run_role() {
     assert_eq!(json!([retried["state"], retried["attempts"]]), json!(["Failed", 2]));
     cluster.until(&api.curl(&format!("GET {path}"), ""), "NotFound").await;
 
-    // Runs that no node can take accumulate only up to a limit.
-    cluster.sh("kubectl cordon -l kubernetes.io/hostname");
-    let start = api.curl("POST apps/echo/runs", "-o /dev/null -w '%{http_code}\\n'");
-    let codes = cluster.sh(&format!("for i in $(seq 65); do {start}; done | uniq"));
-    assert_eq!(codes, "202\n429");
+    // A run that no node can take says so, and can be canceled.
+    cluster.sh("kubectl cordon -l kubernetes.io/hostname; kubectl delete pods --all");
+    let waiting = api.expect(202, "POST apps/echo/runs", "");
+    let path = format!("apps/echo/runs/{}", waiting["name"].as_str().unwrap());
+    cluster.until(&api.curl(&format!("GET {path}"), ""), "waiting for a node").await;
+    let canceled = api.expect(200, &format!("POST {path}/cancel?wait=true"), "");
+    assert_eq!(json!([canceled["reason"], canceled["attempts"]]), json!(["Canceled", 0]));
 }
 
 // Threat model: Runs
