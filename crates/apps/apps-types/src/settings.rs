@@ -382,6 +382,12 @@ impl Change {
         let mut changed: AppSpec = serde_json::from_value(fields.into())
             .map_err(|error| InvalidSetting::new("spec", "", format!("valid settings: {error}")))?;
 
+        // Removing a host must not allow all others.
+        let removes_host =
+            self.unset.iter().any(|(setting, item)| setting.field == "allowedHosts" && item.is_some());
+        if removes_host && spec.template.restricts_network() && !changed.template.restricts_network() {
+            changed.template.no_network = true;
+        }
         // A limit has no meaning after the last autoscaler is removed.
         if !changed.is_autoscaled() && spec.is_autoscaled() && changed.max_replicas == spec.max_replicas {
             changed.max_replicas = None;
@@ -481,6 +487,8 @@ pub(crate) mod tests {
             ("allowedHost=a", "noNetwork=true", "noNetwork=true"),
             ("allowedHost=a", "noNetwork=false", "allowedHost=a"),
             ("allowedHost=a:80&allowedHost=b", "unset=allowed-host:a:80", "allowedHost=b"),
+            ("allowedHost=a", "unset=allowed-host:a", "noNetwork=true"),
+            ("allowedHost=a", "unset=allowed-host", ""),
         ] {
             let changed = change(text).unwrap().apply(&spec(base).unwrap());
             assert_eq!(changed.unwrap(), spec(expected).unwrap(), "{text}");
