@@ -13,6 +13,7 @@ use coracle_json::ToJson as _;
 use coracle_objects::action::{Plan, Write};
 use coracle_objects::object;
 use coracle_objects::pod::health::FailureReason;
+use coracle_objects::pod::node_name;
 use k8s_openapi::Resource as _;
 use k8s_openapi::api::batch::v1::Job;
 use k8s_openapi::api::core::v1::Pod;
@@ -168,17 +169,27 @@ fn stop(context: &Context<'_>, run: &Run, plan: &mut Plan) -> Option<RunStop> {
 
 /// Whether a release needs the volume that a command uses. Nothing else stops a command, which can run for hours.
 fn blocks_release(context: &Context<'_>, run: &Run) -> bool {
-    let is_recreating = context.pending.is_some_and(|release| {
+    is_recreating(context) && run.spec.kind == RunKind::Command
+}
+
+fn is_recreating(context: &Context<'_>) -> bool {
+    context.pending.is_some_and(|release| {
         release.status.phase == Phase::Stopping && release.status.strategy == Strategy::Recreate
-    });
-    is_recreating && run.spec.kind == RunKind::Command
+    })
+}
+
+/// Whether a release waits for the volume, and the queue of runs is not moving.
+fn is_release_stuck(context: &Context<'_>) -> bool {
+    let has_runner = context.pods().any(|pod| runner::is_runner(&pod.metadata) && node_name(pod).is_some());
+    is_recreating(context) && !has_runner
 }
 
 /// Whether a run belongs to an outdated release. If it cannot start, it would block its schedule, and the release that
-/// fixes it.
+/// fixes it. Any other run stays in its queue.
 fn is_outdated(context: &Context<'_>, run: &Run) -> bool {
     let current = match run.spec.kind {
         RunKind::ReleaseCommand => context.pending,
+        RunKind::Job if !is_scheduled(run) && !is_release_stuck(context) => return false,
         RunKind::Job => context.pending.or(context.serving),
         // Its client sees why it does not start.
         RunKind::Command | RunKind::Module => return false,

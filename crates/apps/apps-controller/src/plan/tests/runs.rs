@@ -212,3 +212,15 @@ fn run_without_a_pod_is_reported_and_yields_to_the_next_release() {
     world.change("env=A=1");
     assert_eq!(world.get(RUN)["spec"]["stop"]["reason"], "StartFailed");
 }
+
+#[test]
+fn queued_run_outlasts_a_release_that_does_not_wait_for_it() {
+    for (settings, stop) in [("type=job", Value::Null), ("type=job&volume=1Gi", json!("StartFailed"))] {
+        let mut world = World::new(settings);
+        world.settle();
+        let spec = json!({"app": "web", "appUid": UID, "release": 1, "task": {"pod": {}}});
+        world.add(API_VERSION, RUN, json!({"spec": spec, "status": rejected()["status"]}));
+        world.change("env=A=1");
+        assert_eq!(world.get(RUN)["spec"]["stop"]["reason"], stop, "{settings}");
+    }
+}
