@@ -35,6 +35,7 @@ mod logs;
 mod password;
 mod previews;
 mod request;
+mod run_caches;
 mod runs;
 mod service;
 mod shared;

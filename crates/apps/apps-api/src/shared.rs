@@ -6,8 +6,7 @@ use coracle_util::fair::{Quota, Turns};
 
 use crate::backends::{KeyValues, VolumeBackups};
 use crate::image_stores::ImageConfigs;
-use crate::runs::admission::Admitted;
-use crate::runs::modules::SeenModules;
+use crate::run_caches::RunCaches;
 use crate::uploads::Uploads;
 
 /// Requests that hold lists of objects in memory at a time, in total and for one namespace. Others wait.
@@ -32,8 +31,7 @@ pub(crate) struct Shared {
     pub(crate) runs: Arc<OnceLock<coracle_runs::Runs>>,
     pub(crate) run_files: Quota,
     pub(crate) run_bodies: Quota,
-    pub(crate) admitted: Admitted,
-    pub(crate) seen_modules: SeenModules,
+    pub(crate) run_caches: RunCaches,
     pub(crate) sql_requests: Turns,
 }
 
@@ -52,8 +50,7 @@ impl Shared {
             runs,
             run_files: Quota::new(RUN_FILES_BYTES_MAX),
             run_bodies: Quota::new(RUN_BODIES_BYTES_MAX),
-            admitted: Admitted::new(),
-            seen_modules: SeenModules::new(),
+            run_caches: RunCaches::new(),
             sql_requests: Turns::new(SQL_REQUESTS_MAX, SQL_REQUESTS_PER_NAMESPACE_MAX),
         }
     }

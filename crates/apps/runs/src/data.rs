@@ -12,13 +12,13 @@ use coracle_apps_types::{RunData, names};
 use coracle_cri::runs::CHUNK_BYTES_MAX;
 use coracle_util::image::{CLUSTER_REGISTRY, Digest, Hasher, Reference};
 use coracle_util::spool::Spool;
+use futures::stream::BoxStream;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use http::header::{CONTENT_LENGTH, CONTENT_TYPE, RANGE};
 use http::{Request, request};
 use serde_json::{Value, json};
 
-use crate::output::ByteStream;
-use crate::service::{Handler, user};
+use crate::requests::{Handler, user};
 
 const MANIFEST: &str = "application/vnd.oci.image.manifest.v1+json";
 /// The configuration of an artifact that has none.
@@ -27,6 +27,9 @@ const EMPTY: (&str, &[u8]) = ("application/vnd.oci.empty.v1+json", b"{}");
 const RENEWAL_PERIOD: Duration = Duration::from_secs(2);
 /// The most bytes of an error response that are read.
 const ERROR_BYTES_MAX: usize = 16 << 10;
+
+/// Bytes that end with an error if they are incomplete.
+pub type ByteStream = BoxStream<'static, Result<Bytes, Status>>;
 
 /// Bytes on this server: the concatenation of some spools.
 #[derive(Debug, Clone)]

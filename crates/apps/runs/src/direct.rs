@@ -3,7 +3,6 @@
 //! A run that takes long, or whose outcome is unknown, is stored unfinished, and the controller continues it. Once it may
 //! have reached a node, it is stored without its task, so that nothing can send it again.
 
-use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -15,11 +14,8 @@ use coracle_objects::object;
 use coracle_util::spool::Spool;
 use jiff::Timestamp;
 use kube::api::PostParams;
-use parking_lot::Mutex;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout, timeout_at};
-use tokio_util::sync::CancellationToken;
-use tokio_util::task::TaskTracker;
 
 use crate::collector::{Collector, Progress};
 use crate::data::Data;
@@ -27,31 +23,16 @@ use crate::nodes::{Events, was_never_sent};
 use crate::output::Snapshot;
 use crate::plan::{self, Outcome};
 use crate::pools::Lease;
-use crate::service::{Service, is_rejection, namespace, new_backoff, to_status};
+use crate::requests::{is_rejection, new_backoff, to_status};
+use crate::service::Service;
 
 /// How long a run waits for a pod, and then for its result, before it is stored.
 const QUEUE_TIME_MAX: Duration = Duration::from_secs(2);
 const EXECUTION_TIME_MAX: Duration = Duration::from_secs(1);
 /// How much longer the client waits for an unavailable node or store. It then gets 504, and the run continues.
 const STORE_PATIENCE: Duration = Duration::from_secs(60);
-/// The answered runs that are not stored yet, and the data of each. Beyond that, a run is stored before its response.
-const UNRECORDED_MAX: usize = 256;
+/// A run with more data than this is stored before its response.
 const UNRECORDED_BYTES_MAX: u64 = 1 << 20;
-/// How long the runs of a namespace are stored first, after the API server has rejected a record.
-const REJECTION_TIME: Duration = Duration::from_secs(600);
-/// How often the registry is tried for the data of one run.
-const PUSHES_MAX: usize = 5;
-
-/// The runs that this server has to store.
-#[derive(Default)]
-pub(crate) struct Unrecorded {
-    /// Those that have been answered, each with a token that is canceled once it is stored.
-    answered: Mutex<HashMap<ObjectKey, CancellationToken>>,
-    /// The tasks of all of them. It is closed when the server stops.
-    pub(crate) tasks: TaskTracker,
-    /// When a record of each namespace was last rejected.
-    rejected_at: Mutex<HashMap<String, Instant>>,
-}
 
 type Response = oneshot::Sender<Result<Snapshot, Status>>;
 
@@ -69,33 +50,6 @@ enum Executed {
         lease: Lease,
         events: Option<Box<Events>>,
     },
-}
-
-impl Unrecorded {
-    /// Whether a run of the namespace can be expected to be stored after it has executed.
-    pub(crate) fn accepts(&self, namespace: &str) -> bool {
-        let mut rejected_at = self.rejected_at.lock();
-        rejected_at.retain(|_, time| time.elapsed() < REJECTION_TIME);
-        !self.tasks.is_closed() && !rejected_at.contains_key(namespace)
-    }
-
-    /// Waits until the runs that have been answered so far are stored.
-    pub(crate) async fn flush(&self, namespace: &str) {
-        let mut tokens = self.answered.lock().clone();
-        tokens.retain(|key, _| key.namespace == namespace);
-        for token in tokens.into_values() {
-            token.cancelled().await;
-        }
-    }
-
-    fn try_add(&self, run: &Run) -> bool {
-        let mut runs = self.answered.lock();
-        runs.len() < UNRECORDED_MAX && runs.insert(ObjectKey::of(run), CancellationToken::new()).is_none()
-    }
-
-    fn remove(&self, run: &Run) {
-        self.answered.lock().remove(&ObjectKey::of(run)).inspect(|token| token.cancel());
-    }
 }
 
 pub(crate) async fn execute(
@@ -222,37 +176,14 @@ async fn answer_and_record(service: &Service, mut run: Run, data: Option<Data>, 
     tokio::task::yield_now().await;
     if let Err(status) = record(service, run, data).await {
         tracing::warn!(run = %ObjectKey::of(&*answered), error = status.message, "failed to store a run");
-        service.unrecorded.rejected_at.lock().insert(namespace(&answered).to_owned(), Instant::now());
+        service.unrecorded.note_rejection(&answered);
     }
     service.unrecorded.remove(&answered);
 }
 
 async fn record(service: &Service, mut run: Run, data: Option<Data>) -> Result<Run, Status> {
-    run.status.output = store_output(service, &run, run.status.output.clone(), data).await;
+    run.status.output = service.store_output(&run, run.status.output.clone(), data).await;
     create(service, &run).await
-}
-
-/// Returns the output with its stored data, or with the reason why that is lost.
-pub(crate) async fn store_output(
-    service: &Service,
-    run: &Run,
-    output: RunOutput,
-    data: Option<Data>,
-) -> RunOutput {
-    let Some(data) = data else { return output };
-    let mut backoff = new_backoff();
-    backoff.saturate();
-    let mut pushes = 1;
-    loop {
-        match service.registry.store(namespace(run), &data).await {
-            Ok(data) => return RunOutput { data, ..output },
-            Err(status) if is_rejection(&status) || pushes == PUSHES_MAX => {
-                return plan::lost_output(&status.message);
-            }
-            Err(_) => backoff.sleep().await,
-        }
-        pushes += 1;
-    }
 }
 
 /// Retries until a Run without a task is stored or rejected. Its name is random, so one that exists is this one.

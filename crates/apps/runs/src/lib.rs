@@ -2,8 +2,8 @@
 //!
 //! | Module | Job |
 //! |---|---|
-//! | `service` | [`Runs`], through which the REST API starts, stops and reads runs |
-//! | `direct` | Executes a run whose client waits, and stores it afterward |
+//! | `runs` | [`Runs`], through which the REST API starts, stops and reads runs. Its state is in `service` |
+//! | `direct` | Executes a run whose client waits, and stores it afterward. `unrecorded` tracks it until then |
 //! | `controller` | Executes stored Runs, and deletes expired Runs and finished pods. Its decisions are in `plan` |
 //! | `pools` | This server's runner pods |
 //! | `nodes` | Calls to the runners, whose events `collector` turns into a result |
@@ -31,13 +31,15 @@ mod observer;
 mod output;
 mod plan;
 mod pools;
+mod requests;
+mod runs;
 mod service;
+mod unrecorded;
 mod usage;
 
+pub use data::ByteStream;
 pub use nodes::Nodes;
 pub use observer::Observer;
-pub use output::{ByteStream, Part, Piece, Snapshot, Stream};
-pub use service::{Config, Handler, Runs};
-
-/// The user that writes Runs and their pods.
-pub const USER: &str = "system:run-controller";
+pub use output::{Part, Piece, Snapshot, Stream};
+pub use requests::{Handler, USER};
+pub use runs::{Config, Runs};

@@ -24,7 +24,7 @@ use tokio::time::Instant;
 use tonic::transport::{Channel, Endpoint};
 use tonic::{ConnectError, Response, Status, Streaming};
 
-use crate::output::ByteStream;
+use crate::data::ByteStream;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a call may take until its response begins.

@@ -24,7 +24,7 @@ impl Observer {
         let mut changes = subscribe(runs, name);
         loop {
             if let Delta::Added(run) = changes.next().await?
-                && crate::service::namespace(&run) == namespace
+                && crate::requests::namespace(&run) == namespace
             {
                 return Some(run);
             }

@@ -14,16 +14,14 @@ use futures::{FutureExt as _, StreamExt as _, TryStreamExt as _};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 
-use crate::data::Data;
+use crate::data::{ByteStream, Data};
 use crate::nodes::Events;
 use crate::observer::Observer;
-use crate::service::{Service, namespace};
+use crate::requests::namespace;
+use crate::service::Service;
 
 /// The pause before a node is asked again, while its run has not ended.
 const RECONNECT_PAUSE: Duration = Duration::from_secs(1);
-
-/// Bytes that end with an error if they are incomplete.
-pub type ByteStream = BoxStream<'static, Result<Bytes, Status>>;
 
 /// A version of a Run, which may not be stored yet.
 pub struct Snapshot {

@@ -14,11 +14,9 @@ use coracle_apps_types::{App, AppSpec, AppType, Release, RunKind, RunTask, Templ
 use coracle_images::Digest;
 use coracle_json::ToJson as _;
 use coracle_objects::object;
-use coracle_util::lru::{self, LruCache};
 use http::Request;
 use http::header::CONTENT_TYPE;
 use k8s_openapi::api::core::v1::Pod;
-use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use super::Runs;
@@ -31,23 +29,8 @@ use crate::invalid::invalid_setting;
 
 /// How long an admission also holds for identical requests of the same user. Policies take about as long to reach a server.
 const ADMISSION_TIME: Duration = Duration::from_millis(100);
-/// The admissions and the releases that are remembered. The least recently used is evicted.
-const REMEMBERED_MAX: usize = 128;
 /// The default memory limit of a module.
 const MODULE_MEMORY: &str = "256Mi";
-
-/// What this server has recently read or checked for runs.
-pub(crate) struct Admitted {
-    tasks: Mutex<LruCache<Digest, (Instant, Arc<RunTask>)>>,
-    /// By the App's UID and the number. A serving release does not change.
-    releases: Mutex<LruCache<(String, u32), Arc<Release>>>,
-}
-
-impl Admitted {
-    pub(crate) fn new() -> Self {
-        Self { tasks: Mutex::new(lru::new(REMEMBERED_MAX)), releases: Mutex::new(lru::new(REMEMBERED_MAX)) }
-    }
-}
 
 impl Runs {
     /// The release that the application's runs use.
@@ -55,7 +38,7 @@ impl Runs {
         let Some(app) = &self.app else { return Ok(None) };
         let Some(number) = app.status.serving_release else { return Ok(None) };
         let key = (object::uid(&app.metadata).to_owned(), number);
-        let releases = &self.caller.shared.admitted.releases;
+        let releases = &self.caller.shared.run_caches.releases;
         if let Some(release) = releases.lock().get(&key) {
             return Ok(Some(Arc::clone(release)));
         }
@@ -83,7 +66,7 @@ impl Runs {
             .map(|app| (&app.metadata.uid, app.metadata.generation, app.status.serving_release));
         let request = (&user.name, &user.groups, &self.id, app, program, overrides.parameters());
         let key = Digest::of(format!("{request:?}").as_bytes());
-        let tasks = &self.caller.shared.admitted.tasks;
+        let tasks = &self.caller.shared.run_caches.tasks;
         let known = tasks.lock().get(&key).cloned();
         if let Some((admitted_at, task)) = known
             && admitted_at.elapsed() < ADMISSION_TIME

@@ -7,10 +7,10 @@
 //! Runs and their pods are accessed with the server's permissions, after the caller's permission on `apps/run` has been
 //! checked.
 
-pub(crate) mod admission;
+mod admission;
 mod description;
 pub(crate) mod input;
-pub(crate) mod modules;
+mod modules;
 mod output;
 pub(crate) mod start;
 

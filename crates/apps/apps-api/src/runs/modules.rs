@@ -5,30 +5,18 @@ use std::time::Duration;
 use bytes::Bytes;
 use coracle_api::status::Status;
 use coracle_images::Digest;
-use coracle_util::lru::{self, LruCache};
-use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use super::Runs;
 use crate::reason::INVALID_MODULE;
+use crate::run_caches::Pushed;
 use crate::uploads::{Package, push_manifest};
 
-/// Uploads that are remembered. The least recently used is evicted.
-const SEEN_MAX: usize = 1024;
 /// How long a push counts as recent. The registry keeps an image for 10 seconds after one, and a run refers to its image
 /// within 3 seconds.
 const RECENT_TIME: Duration = Duration::from_secs(3);
 /// A larger upload is hashed on a blocking thread.
 const INLINE_BYTES_MAX: usize = 256 << 10;
-
-/// The uploads that this server has pushed, by namespace and digest.
-pub(crate) struct SeenModules(Mutex<LruCache<(String, Digest), Pushed>>);
-
-#[derive(Clone)]
-struct Pushed {
-    manifest: Bytes,
-    at: Instant,
-}
 
 /// A valid upload, which may not be in the registry yet.
 pub(super) struct Upload {
@@ -43,12 +31,6 @@ enum State {
     Seen(Pushed),
 }
 
-impl SeenModules {
-    pub(crate) fn new() -> Self {
-        Self(Mutex::new(lru::new(SEEN_MAX)))
-    }
-}
-
 impl Runs {
     /// 422 unless the upload is a module that can run.
     pub(super) async fn validate(&self, body: Bytes) -> Result<Upload, Status> {
@@ -59,7 +41,7 @@ impl Runs {
             }
         };
         let seen =
-            self.caller.shared.seen_modules.0.lock().get(&(self.id.namespace.clone(), digest)).cloned();
+            self.caller.shared.run_caches.uploads.lock().get(&(self.id.namespace.clone(), digest)).cloned();
         let (image, state) = match seen {
             Some(pushed) => (self.id.image(&Digest::of(&pushed.manifest)), State::Seen(pushed)),
             None => {
@@ -87,8 +69,8 @@ impl Runs {
         };
         self.caller
             .shared
-            .seen_modules
-            .0
+            .run_caches
+            .uploads
             .lock()
             .insert((self.id.namespace.clone(), digest), Pushed { manifest, at });
         Ok(())

@@ -17,13 +17,13 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::time_until;
 use crate::collector::{Collector, Progress};
-use crate::direct::store_output;
+use crate::data::ByteStream;
 use crate::nodes::{Events, was_never_sent};
 use crate::observer::Observer;
-use crate::output::ByteStream;
 use crate::plan::{self, Outcome, Step};
 use crate::pools::{Lease, Template, Turn};
-use crate::service::{Service, is_rejection, namespace, new_backoff, to_status};
+use crate::requests::{is_rejection, namespace, new_backoff, to_status};
+use crate::service::Service;
 
 /// How long an attempt runs before that is written. Most end sooner, which saves a write.
 const RUNNING_DELAY: Duration = Duration::from_millis(50);
@@ -253,7 +253,7 @@ impl Driver {
 
         let (output, data) = collector.finish().await;
         let run = Arc::clone(self.observer.run());
-        let output = store_output(&self.service, &run, output, data).await;
+        let output = self.service.store_output(&run, output, data).await;
         self.update(&|run| {
             is_current(run, attempt).then(|| plan::finished(run, outcome, output.clone(), now))
         })

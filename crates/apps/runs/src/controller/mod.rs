@@ -18,7 +18,8 @@ use kube::api::{DeleteParams, Preconditions};
 use tokio::task::JoinSet;
 
 use self::plan::Expiry;
-use crate::service::{Service, is_rejection, to_status};
+use crate::requests::{is_rejection, to_status};
+use crate::service::Service;
 
 /// The Runs that are being deleted at a time.
 const DELETIONS_MAX: usize = 128;

@@ -7,6 +7,7 @@
 mod plan;
 mod shares;
 mod starter;
+mod template;
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
@@ -15,17 +16,16 @@ use std::time::Duration;
 use coracle_apps_types::{App, Run, RunAttempt, RunObstacle, RunTask, names, runner};
 use coracle_client::{Api, Informer, Informers};
 use coracle_objects::object;
-use coracle_util::image::Digest;
 use k8s_openapi::api::core::v1::{Node, Pod, ResourceQuota};
 use kube::api::DeleteParams;
 use parking_lot::Mutex;
-use serde_json::Value;
 use tokio::sync::{oneshot, watch};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use self::shares::Shares;
-use crate::service::{is_rejection, namespace, new_backoff, to_status};
+pub(crate) use self::template::Template;
+use crate::requests::{is_rejection, new_backoff, to_status};
 
 /// The index of pods that no node has room for. Its only key is empty.
 const UNSCHEDULABLE: &str = "unschedulable";
@@ -47,15 +47,6 @@ pub(crate) struct Pools {
     pools: Mutex<HashMap<Arc<str>, Pool>>,
     shares: Mutex<Option<(Instant, Shares)>>,
     shutdown: CancellationToken,
-}
-
-/// The pod that a run needs.
-pub(crate) struct Template {
-    /// The name of its pool, and the value of [`runner::POOL_LABEL`].
-    pool: Arc<str>,
-    namespace: String,
-    pod: Value,
-    is_reused: bool,
 }
 
 /// Why a pool gets no new pod.
@@ -148,19 +139,8 @@ impl Pools {
         &self.pods
     }
 
-    /// Uploaded modules share their pods, because each attempt names its image.
     pub(crate) fn template(&self, run: &Run, task: &RunTask) -> Arc<Template> {
-        let mut shared = task.pod.clone();
-        if let (Some(_), Some(image)) = (&run.spec.module, shared.pointer_mut("/spec/containers/0/image")) {
-            *image = Value::Null;
-        }
-        let digest = Digest::of(format!("{} {} {shared}", self.server, namespace(run)).as_bytes());
-        Arc::new(Template {
-            pool: format!("{:.32}", digest.to_hex()).into(),
-            namespace: namespace(run).to_owned(),
-            pod: task.pod.clone(),
-            is_reused: plan::reuses_pod(run, task),
-        })
+        Arc::new(Template::new(self.server, run, task))
     }
 
     /// Queues for a runner.

@@ -2,11 +2,10 @@
 
 use std::time::Duration;
 
-use coracle_apps_types::{App, ConditionStatus, Run, RunAttempt, RunKind, RunObstacle, RunTask, names, pod};
+use coracle_apps_types::{App, ConditionStatus, RunAttempt, RunObstacle, names, pod};
 use coracle_objects::object;
 use coracle_objects::pod::health::{self, Failure, FailureReason};
 use coracle_objects::pod::node_name;
-use coracle_util::image::{Reference, builtin};
 use k8s_openapi::api::core::v1::{Node, Pod};
 
 use super::Obstacle;
@@ -51,14 +50,6 @@ pub(super) fn age_max(is_contended: bool) -> Duration {
 
 pub(super) fn linger_seconds(is_contended: bool) -> u32 {
     idle_max(is_contended).as_secs() as u32 + LINGER_MARGIN_S
-}
-
-/// Whether the pod stays for further runs. Commands and schedules are too rare for that, and a tag may have moved.
-pub(super) fn reuses_pod(run: &Run, task: &RunTask) -> bool {
-    let image = task.pod["spec"]["containers"][0]["image"].as_str().unwrap_or_default();
-    let is_pinned =
-        image.parse::<Reference>().is_ok_and(|image| image.digest().is_some() || builtin::is_builtin(&image));
-    is_pinned && run.spec.user.is_some() && matches!(run.spec.kind, RunKind::Job | RunKind::Module)
 }
 
 /// Whether the App starts its runs in such a pod. A release may be waiting for the pod to leave the volume.
@@ -146,19 +137,5 @@ mod tests {
         assert!(matches!(failed, Startup::Invalid(_)), "{failed:?}");
         let condition = json!({"type": "PodScheduled", "status": "False", "reason": "Unschedulable"});
         assert!(matches!(startup(json!({"conditions": [condition]})), Startup::Waiting(Some(_))));
-    }
-
-    #[test]
-    fn a_tag_is_resolved_again_for_each_run() {
-        let mut run = Run::default();
-        run.spec.user = Some("ann".to_owned());
-        let pinned = format!("example.com/app@sha256:{}", "0".repeat(64));
-        for (image, expected) in
-            [(&*pinned, true), ("coracle.local/samples/cli", true), ("example.com/app:1", false)]
-        {
-            let task =
-                RunTask { pod: json!({"spec": {"containers": [{"image": image}]}}), ..RunTask::default() };
-            assert_eq!(reuses_pod(&run, &task), expected, "{image}");
-        }
     }
 }

@@ -13,7 +13,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::plan::{self, Startup};
 use super::{Obstacle, Pools, SHARES_AGE_TO_ADD, Template, Waiter};
-use crate::service::{is_rejection, to_status};
+use crate::requests::{is_rejection, to_status};
 
 /// The pods of a pool that start at a time. While there is an obstacle, it is one, so that a long queue does not get
 /// ahead of other pools.

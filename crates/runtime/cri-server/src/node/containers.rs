@@ -14,8 +14,7 @@ use coracle_wasi::spec::{SpecError, refuse_host_access};
 use coracle_wasi::usage::Usage;
 
 use super::container::index_reference;
-use super::launch::{HostPaths, PreparedContainer};
-use super::runner::is_runner;
+use super::launch::{HostPaths, PreparedContainer, is_runner};
 use super::{Container, NodeError, NodeRuntime, OBJECTS_MAX, Phase, Sandbox, new_id, now_ns};
 use crate::record::ContainerRecord;
 

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use coracle_containers::backend::{CreatedContainer, Launch, MainSource, Pod, PodParts};
 use coracle_containers::error::ContainerError;
 use coracle_containers::mounts::{MountResolver, ResolvedMount, ResolvedSource};
+use coracle_cri::runs::ENTRY;
 use coracle_cri::runtime::v1::ContainerConfig;
 use coracle_images::{Image, ImageInfo, ReadError, Root};
 use coracle_pod_network::PodNet;
@@ -36,6 +37,12 @@ pub(super) struct LoadedImage {
     found: Image,
     guest: GuestImage,
     is_builtin: bool,
+}
+
+/// Whether the kubelet has marked a container as the runner of its pod.
+pub(super) fn is_runner(config: &ContainerConfig) -> bool {
+    let (name, value) = ENTRY;
+    config.annotations.get(name).is_some_and(|entry| entry == value)
 }
 
 impl NodeRuntime {

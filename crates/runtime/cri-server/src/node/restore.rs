@@ -10,6 +10,7 @@ use coracle_wasi::exit::Exit;
 use ipnet::IpNet;
 
 use super::containers::log_path;
+use super::launch::is_runner;
 use super::{Container, NodeRuntime, Sandbox, now_ns, sandbox_name};
 use crate::record::{ContainerRecord, SandboxRecord};
 
@@ -71,7 +72,7 @@ impl NodeRuntime {
 
     fn restore_container(&self, sandbox: &Sandbox, mut record: ContainerRecord) -> Container {
         // A power cut can lose the record of a start. A runner with the same ID would claim that its runs never arrived.
-        if record.started_at == 0 && record.config.as_ref().is_some_and(super::runner::is_runner) {
+        if record.started_at == 0 && record.config.as_ref().is_some_and(is_runner) {
             record.started_at = record.created_at;
         }
         if record.started_at != 0 && record.finished_at == 0 {

@@ -24,10 +24,9 @@ use std::time::Duration;
 use coracle_containers::backend::{ContainerLimits, RunningContainer, SessionKind};
 use coracle_containers::error::ContainerError;
 use coracle_containers::streaming::{CommandSession, RequestedStreams};
+use coracle_cri::runs::ATTACH_COMMAND;
 use coracle_cri::runs::v1::event::Kind;
 use coracle_cri::runs::v1::{self, Empty, Header};
-use coracle_cri::runs::{ATTACH_COMMAND, ENTRY};
-use coracle_cri::runtime::v1::ContainerConfig;
 use coracle_wasi::exec::{ExecError, Output};
 use coracle_wasi::log::{LocalLogFiles, LogFiles as _};
 use coracle_wasi::process::Signals;
@@ -87,12 +86,6 @@ struct Current {
     attachable: Option<u64>,
     /// The usage of the runs before it.
     earlier: Usage,
-}
-
-/// Whether the kubelet has marked a container as the runner of its pod.
-pub(super) fn is_runner(config: &ContainerConfig) -> bool {
-    let (name, value) = ENTRY;
-    config.annotations.get(name).is_some_and(|entry| entry == value)
 }
 
 impl NodeRuntime {
