@@ -9,6 +9,7 @@ use std::time::Duration;
 use coracle_api::status::Status;
 use coracle_apps_types::{Delivery, Run, RunOutput, RunReason, RunTask};
 use coracle_client::ObjectKey;
+use coracle_cri::runs::RELEASE_SECONDS;
 use coracle_cri::runs::v1::Header;
 use coracle_objects::object;
 use coracle_util::spool::Spool;
@@ -20,14 +21,17 @@ use tokio::time::{Instant, timeout, timeout_at};
 use crate::collector::{Collector, Progress};
 use crate::data::Data;
 use crate::nodes::{Events, was_never_sent};
+use crate::observer::Observer;
 use crate::output::Snapshot;
 use crate::plan::{self, Outcome};
 use crate::pools::Lease;
 use crate::requests::{is_rejection, new_backoff, to_status};
 use crate::service::Service;
 
-/// How long a run waits for a pod, and then for its result, before it is stored.
+/// How long a run waits for a pod, for its start, and for its result, before it is stored. A stored run that is refused
+/// cannot move to another pod, so the second exceeds the time that a runner may take to refuse it.
 const QUEUE_TIME_MAX: Duration = Duration::from_secs(2);
+const START_TIME_MAX: Duration = Duration::from_secs(RELEASE_SECONDS + 2);
 const EXECUTION_TIME_MAX: Duration = Duration::from_secs(1);
 /// How much longer the client waits for an unavailable node or store. It then gets 504, and the run continues.
 const STORE_PATIENCE: Duration = Duration::from_secs(60);
@@ -88,16 +92,31 @@ async fn complete(service: &Service, mut run: Run, files: Spool, deadline: Insta
         }
         Executed::Sent { run, lease, events } => {
             let stored = create(service, &run).await;
-            if stored.is_ok() {
-                drop(lease);
-            } else {
-                lease.discard();
+            match &stored {
+                Ok(run) => {
+                    let observer = Observer::new(&service.runs, Arc::new(run.clone()));
+                    tokio::spawn(release_when_finished(observer, lease));
+                }
+                Err(_) => lease.discard(),
             }
             let _ = response.send(stored.map(Snapshot::from));
             if let Some(mut events) = events {
                 let _ = events.message().await;
             }
         }
+    }
+}
+
+/// Returns the pod of a stored run to its pool, if the run ends normally.
+async fn release_when_finished(mut observer: Observer, lease: Lease) {
+    while !observer.run().is_finished() {
+        if observer.changed().await.is_err() {
+            return;
+        }
+    }
+    match observer.run().status.reason {
+        Some(RunReason::Interrupted | RunReason::StartFailed) => lease.discard(),
+        _ => lease.release(),
     }
 }
 
@@ -129,12 +148,15 @@ async fn attempt(service: &Service, run: &Run, task: &RunTask, files: &Spool, de
             Err(_) => return Executed::Sent { run, lease, events: None },
         };
 
-        let deadline = deadline.min(Instant::now() + EXECUTION_TIME_MAX);
+        let mut store_at = Instant::now() + START_TIME_MAX;
         let mut collector = Collector::new(Arc::clone(&service.spool_dir));
         let mut has_started = false;
         loop {
-            match timeout_at(deadline, collector.advance(&mut events)).await {
-                Ok(Ok(Progress::Started)) => has_started = true,
+            match timeout_at(deadline.min(store_at), collector.advance(&mut events)).await {
+                Ok(Ok(Progress::Started)) => {
+                    has_started = true;
+                    store_at = Instant::now() + EXECUTION_TIME_MAX;
+                }
                 Ok(Ok(Progress::Refused)) => break lease.discard(),
                 Ok(Ok(Progress::Ended(outcome))) => {
                     if collector.is_large() {

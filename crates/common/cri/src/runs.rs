@@ -9,6 +9,9 @@ pub const ATTACH_COMMAND: &str = "coracle:attach";
 pub const OUTPUT_DIRECTORY: &str = "/output";
 /// How long a runner waits for its first attempt, in seconds. It then exits.
 pub const FIRST_LINGER_SECONDS: u32 = 90;
+/// How long a finished run may hold files, processes or host calls, in seconds. The next attempt waits for that. After
+/// this time, the runner refuses it and exits.
+pub const RELEASE_SECONDS: u64 = 10;
 
 /// The most bytes of standard output, and of standard error, that are collected. The rest is reported as truncated.
 pub const STREAM_BYTES_MAX: u64 = 32 << 20;

@@ -174,6 +174,8 @@ impl Driver {
         }
         match (is_intact, lease) {
             (true, Some(lease)) => lease.release(),
+            // It started before it was stored, and the server that sent it holds the lease.
+            (true, None) if run.spec.task.is_none() => {}
             _ => service.pools.delete(namespace(&run), &attempt.pod),
         }
         if outcome.is_none() {

@@ -1,8 +1,8 @@
 //! This server's runner pods. Runs that need the same pod form a pool, and take turns in its pods.
 //!
 //! A pod has the limits of one run, so the API server's quotas and the scheduler decide how many runs execute. `starter`
-//! adds pods while runs wait, within the `shares` of their namespaces, and `plan` decides when an idle one is deleted. The pods of a server that has crashed exit
-//! after their linger time.
+//! adds pods while runs wait, within the `shares` of their namespaces, and `plan` decides when an idle one is deleted.
+//! The pods of a server that has crashed exit after their linger time.
 
 mod plan;
 mod shares;

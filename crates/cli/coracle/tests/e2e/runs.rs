@@ -65,8 +65,12 @@ async fn modules_run_to_completion() {
     assert!(stderr.ends_with("b\n"), "{stderr}");
     assert!(expect_exit(139, &mut cluster.script("coracle run trap.wasm")).1.contains("trapped"));
 
-    // Runs with the same limits share a pod, whatever their module and arguments.
-    assert_eq!(run("memory=48Mi", "-T trap.wasm")["pod"], run("memory=48Mi&arg=pwd", "-T cli.wasm")["pod"]);
+    // Runs with the same limits share a pod, whatever their module and arguments, and even after the controller has
+    // taken over a slow one.
+    let pod = run("memory=48Mi", "-T trap.wasm")["pod"].clone();
+    for step in ["sleep:1200", "pwd"] {
+        assert_eq!(run(&format!("memory=48Mi&arg={step}"), "-T cli.wasm")["pod"], pod, "{step}");
+    }
     assert_eq!(cluster.sh("kubectl get jobs -o name"), "");
 
     // A run that a quota could never admit is rejected. Others take turns.

@@ -12,9 +12,9 @@ use coracle_containers::backend::{
 };
 use coracle_containers::error::{ContainerError, with_causes};
 use coracle_containers::mounts::{ResolvedMount, protect_lasting_files, remove_layer};
-use coracle_cri::runs::FIRST_LINGER_SECONDS;
 use coracle_cri::runs::v1::event::Kind;
 use coracle_cri::runs::v1::{Empty, Header, Streams};
+use coracle_cri::runs::{FIRST_LINGER_SECONDS, RELEASE_SECONDS};
 use coracle_cri::runtime::v1::KeyValue;
 use coracle_images::{Credentials, ImageInfo, Purpose};
 use coracle_telemetry::ContainerTelemetry;
@@ -44,8 +44,6 @@ const COMPILING_DELAY: Duration = Duration::from_millis(100);
 const OUTPUT_TIMEOUT: Duration = Duration::from_secs(5 * 60);
 /// The same after the runner has been killed.
 const KILLED_OUTPUT_TIMEOUT: Duration = Duration::from_secs(3);
-/// How long a finished run may hold files, processes or host calls. The runner then exits, so that its pod is removed.
-const RELEASE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Dropping it closes the runner.
 struct Executor {
@@ -353,7 +351,7 @@ impl Executor {
         tokio::select! {
             biased;
             () = stopped(&self.runner.signals) => true,
-            closed = timeout(RELEASE_TIMEOUT, tokio::io::copy(&mut channel, &mut discarded)) => closed.is_ok(),
+            closed = timeout(Duration::from_secs(RELEASE_SECONDS), tokio::io::copy(&mut channel, &mut discarded)) => closed.is_ok(),
         }
     }
 }
