@@ -35,6 +35,8 @@ struct Driver {
     observer: Observer,
     /// Paces the attempts that do not start.
     refusals: Backoff,
+    /// Whether the Run has come back with a backup.
+    is_restored: bool,
 }
 
 /// An attempt that this driver has sent.
@@ -44,9 +46,9 @@ struct Sent {
 }
 
 /// Returns when the Run has finished or has been deleted, or the server stops.
-pub(super) async fn drive(service: Arc<Service>, run: Arc<Run>) {
+pub(super) async fn drive(service: Arc<Service>, run: Arc<Run>, is_restored: bool) {
     let observer = Observer::new(&service.runs, run);
-    let mut driver = Driver { service, observer, refusals: new_backoff() };
+    let mut driver = Driver { service, observer, refusals: new_backoff(), is_restored };
     if driver.run().await.is_err_and(|status| status.code == 404)
         && let Some(attempt) = &driver.observer.run().status.attempt
     {
@@ -66,6 +68,11 @@ impl Driver {
                     if let Ok(changed) = timeout(time_until(time), self.observer.changed()).await {
                         changed?;
                     }
+                }
+                Step::Start(_) if self.is_restored && run.spec.retries == 0 => {
+                    let message =
+                        "the cluster was restored from a backup; the run may have executed after that backup";
+                    self.finish_unstarted(&Outcome::without_code(RunReason::Interrupted, message)).await?;
                 }
                 Step::Start(deadline) => self.start(deadline).await?,
                 Step::Follow(attempt) => self.supervise(&attempt, None).await?,

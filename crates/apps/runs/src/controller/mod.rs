@@ -4,6 +4,7 @@
 
 mod driver;
 mod plan;
+mod restore;
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -18,6 +19,7 @@ use kube::api::{DeleteParams, Preconditions};
 use tokio::task::JoinSet;
 
 use self::plan::Expiry;
+use self::restore::LastRestore;
 use crate::requests::{is_rejection, to_status};
 use crate::service::Service;
 
@@ -34,10 +36,11 @@ const PENDING_MAX: Duration = Duration::from_secs(600);
 
 /// Runs until it is dropped.
 pub(crate) async fn run(service: Arc<Service>) {
-    tokio::join!(drive_runs(&service), expire_runs(&service), delete_pods(&service));
+    let restore = LastRestore::read(&service.client).await;
+    tokio::join!(drive_runs(&service, restore), expire_runs(&service), delete_pods(&service, restore));
 }
 
-async fn drive_runs(service: &Arc<Service>) {
+async fn drive_runs(service: &Arc<Service>, restore: LastRestore) {
     let mut changes = service.runs.clone().filtered(|run| !run.is_finished()).subscribe();
     let mut drivers = JoinSet::new();
     let mut driven = HashSet::new();
@@ -50,7 +53,8 @@ async fn drive_runs(service: &Arc<Service>) {
                     let run = Arc::clone(change.object());
                     let uid = object::uid(&run.metadata).to_owned();
                     if driven.insert(uid.clone()) {
-                        let driver = Box::pin(driver::drive(Arc::clone(service), run));
+                        let is_restored = restore.has_restored(&run.metadata);
+                        let driver = Box::pin(driver::drive(Arc::clone(service), run, is_restored));
                         drivers.spawn(async move {
                             driver.await;
                             uid
@@ -120,7 +124,7 @@ async fn delete_run(service: Arc<Service>, run: Arc<Run>) {
     }
 }
 
-async fn delete_pods(service: &Service) {
+async fn delete_pods(service: &Service, restore: LastRestore) {
     let pods = service.pools.pods().clone().filtered(|pod| runner::is_runner(&pod.metadata));
     let mut changes = pods.subscribe();
     let pending = Queue::<ObjectKey>::new();
@@ -134,10 +138,13 @@ async fn delete_pods(service: &Service) {
                     if object::phase(pod) == "Pending" {
                         pending.add_batched(ObjectKey::of(&**pod), PENDING_MAX);
                     }
-                    if !object::is_finished(pod) || object::is_deleting(&pod.metadata) {
+                    // A pod from a backup may be executing a run that the restore has lost.
+                    let key = ObjectKey::of(&**pod);
+                    let is_stray = restore.has_restored(&pod.metadata) && !has_attempt(service, &key);
+                    if !(object::is_finished(pod) || is_stray) || object::is_deleting(&pod.metadata) {
                         continue;
                     }
-                    ObjectKey::of(&**pod)
+                    key
                 }
             },
             Some(key) = pending.next() => {
@@ -150,6 +157,12 @@ async fn delete_pods(service: &Service) {
         };
         service.pools.delete(&key.namespace, &key.name);
     }
+}
+
+/// Whether the attempt of a Run names the pod.
+fn has_attempt(service: &Service, pod: &ObjectKey) -> bool {
+    let runs = service.runs.list_in(&pod.namespace);
+    runs.iter().filter_map(|run| run.status.attempt.as_ref()).any(|attempt| attempt.pod == pod.name)
 }
 
 fn time_until(time: Timestamp) -> Duration {

@@ -269,3 +269,39 @@ async fn commands_and_release_commands() {
     }
     assert_eq!(client.wait().code(), Some(125));
 }
+
+#[tokio::test]
+async fn a_restore_neither_repeats_nor_hides_a_run() {
+    let Some(mut machines) = Cluster::machines_with_kubectl() else { return };
+    machines.start_server("server-1", "");
+    let token = machines.sh_on("server-1", "coracle join-token create --agent");
+    machines.start_agent("agent-1", &format!("--server https://192.0.2.1:6443 --token {token}"));
+    let start = "coracle run coracle.local/samples/cli --detach";
+
+    // The backup has an idle pod, and a run that waits for room in its quota.
+    machines.sh_on(
+        "server-1",
+        "kubectl create namespace small; kubectl -n small create quota small --hard pods=1",
+    );
+    machines
+        .retry("server-1", "kubectl -n small get quota small -o jsonpath='{.status.hard}' | grep pods")
+        .await;
+    let first = machines.sh_on("server-1", &format!("{start} -n small -- sleep:600000"));
+    machines.retry("server-1", &format!("kubectl -n small get run {first} | grep Running")).await;
+    let pending = machines.sh_on("server-1", &format!("{start} -n small -- pwd"));
+    machines.sh_on("server-1", &format!("coracle app runs show --modules $({start} -- pwd)"));
+    machines.sh_on("server-1", "coracle backup create --output backup.tar");
+
+    let later = machines.sh_on("server-1", &format!("{start} -- sleep:600000"));
+    machines.retry("server-1", &format!("kubectl get run {later} | grep Running")).await;
+    machines.stop_machine("server-1");
+    // Objects have their time of creation in seconds.
+    machines.sh_on("server-1", "coracle backup restore backup.tar --force; sleep 1");
+    machines.start_server("server-1", "");
+
+    machines
+        .retry("server-1", &format!("kubectl -n small get run {pending} -o yaml | grep Interrupted"))
+        .await;
+    machines.retry("server-1", "test -z \"$(kubectl get pods -o name)\"").await;
+    machines.sh_on("server-1", &format!("kubectl -n small get run {first} | grep Running"));
+}
