@@ -34,7 +34,8 @@ impl Template {
         self.runtime_config.clone_from(&previous.runtime_config);
     }
 
-    /// Keeps a rollback from lifting the restrictions of `previous`: a sandbox remains one, and no host is added.
+    /// Keeps a rollback from lifting the restrictions of `previous`: a sandbox remains one and has a time limit if it
+    /// had one, and no host is added.
     pub fn keep_restrictions(&mut self, previous: &Self) {
         let is_offline = self.restricts_network() && self.allowed_hosts.is_empty();
         if previous.restricts_network() && !is_offline {
@@ -42,6 +43,9 @@ impl Template {
             self.allowed_hosts.clone_from(&previous.allowed_hosts);
         }
         self.sandbox |= previous.sandbox;
+        if previous.sandbox && self.time_limit.is_none() {
+            self.time_limit.clone_from(&previous.time_limit);
+        }
     }
 
     /// Removes the settings that locate data. A rollback does not restore them.
@@ -122,6 +126,8 @@ mod tests {
             ("sandbox=true", "allowedHost=a", "sandbox=true"),
             ("allowedHost=a", "allowedHost=a&allowedHost=b", "allowedHost=a"),
             ("sandbox=true&allowedHost=a", "sandbox=true", "sandbox=true"),
+            ("sandbox=true&timeLimit=5s", "", "sandbox=true&timeLimit=5s"),
+            ("sandbox=true&timeLimit=5s", "timeLimit=9s", "sandbox=true&timeLimit=9s"),
             ("", "sandbox=true&allowedHost=a", "sandbox=true&allowedHost=a"),
         ] {
             let mut release = Release::default();
