@@ -210,8 +210,10 @@ async fn read_stdin(feeder: &mut Feeder, mut field: Field<'static>) -> Result<By
 fn file_path(field: &Field<'_>, earlier: &mut HashSet<String>) -> Result<String, Status> {
     let path = field.file_name().ok_or_else(|| invalid_form("the field file has no filename"))?;
     if !is_valid_path(path) {
-        let expected = format!("a relative path of up to {PATH_BYTES_MAX} bytes, without . or .. components");
-        return Err(invalid_form(format!("invalid filename {path:.300?}: expected {expected}")));
+        return Err(invalid_form(format!(
+            "invalid filename {path:.300?}: expected a relative path of up to {PATH_BYTES_MAX} bytes, without \
+             backslashes, control characters, or the components . and .."
+        )));
     }
     if !earlier.insert(path.to_owned()) {
         return Err(invalid_form(format!("two files are named {path:?}")));

@@ -28,8 +28,9 @@ pub(crate) struct OutputDirectory {
 pub(crate) struct OutputFiles {
     /// The regular files that are within the limits, sorted by path.
     pub(crate) files: Vec<(RunFile, OutputFile)>,
-    /// Why the first entry that is missing was skipped.
+    /// Why the first entry that is missing was skipped, and how many others were.
     pub(crate) error: Option<String>,
+    skipped: usize,
 }
 
 /// A regular file of the container's own tree.
@@ -129,6 +130,11 @@ impl OutputDirectory {
             Err(code) => found.skip("", &code.to_string()),
         }
         found.files.sort_by(|one, other| one.0.path.cmp(&other.0.path));
+        if let Some(error) = &mut found.error
+            && found.skipped > 1
+        {
+            *error = format!("{error} (and {} more)", found.skipped - 1);
+        }
         found
     }
 
@@ -182,6 +188,7 @@ impl OutputFiles {
     }
 
     fn skip(&mut self, path: &str, reason: &str) {
+        self.skipped += 1;
         self.error
             .get_or_insert_with(|| format!("skipped {OUTPUT_DIRECTORY}/{}: {reason}", path.escape_debug()));
     }

@@ -582,7 +582,8 @@ fn input_files_follow_no_links_and_output_is_writable_in_a_read_only_root() {
     assert!(output.is_known_empty());
     guest.write("output/result", "text").unwrap();
     guest.write("output/a\\b", "text").unwrap();
+    guest.write("output/a\nb", "text").unwrap();
     let listed = output.list();
     assert_eq!(listed.files.iter().map(|(file, _)| file.path.as_str()).collect::<Vec<_>>(), ["result"]);
-    assert!(listed.error.is_some());
+    assert!(listed.error.unwrap().ends_with("a control character (and 1 more)"));
 }

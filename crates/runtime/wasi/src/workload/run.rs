@@ -219,7 +219,7 @@ fn take_chunk(pipe: &Pipe) -> (Vec<u8>, bool) {
 
 /// Sends the output files. Returns why any are missing.
 async fn send_files(output: OutputDirectory, channel: &Channel) -> io::Result<Option<String>> {
-    let OutputFiles { files, mut error } = spawn_blocking(move || output.list()).await;
+    let OutputFiles { files, mut error, .. } = spawn_blocking(move || output.list()).await;
     for (description, file) in files {
         let file = match spawn_blocking(move || file.open()).await {
             Ok(file) => file,
