@@ -139,6 +139,9 @@ def run(arguments):
             sys.path[0] = os.path.dirname(path)
             with open(path, "rb") as file:
                 exec(compile(file.read(), path, "exec"), namespace)
+        case [script, *_] if not script.startswith("-") and not os.path.exists(script):
+            print(f"python: can't open file {os.path.abspath(script)!r}: No such file or directory", file=sys.stderr)
+            return 2
         case [other, *_]:
             print(f"invalid argument {other!r}: expected a script or a supported option\n{USAGE}", file=sys.stderr)
             return 2

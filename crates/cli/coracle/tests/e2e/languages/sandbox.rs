@@ -147,6 +147,13 @@ fn check_runs(service: &Project, scripts: &Scripts) {
     assert_eq!(written["files"], expected, "{written:#}");
     assert_eq!(printed(&run(scripts.leftovers)), "0\n");
 
+    let named = format!("POST {RUNS}?wait=true&arg=named-{main}");
+    let missing = api.expect(201, &named, "");
+    assert!(missing["stderr"].as_str().unwrap().contains(&format!("/app/named-{main}")), "{missing:#}");
+    cluster.write("script", scripts.exit);
+    let exited = api.expect(201, &named, &format!("-F 'file=@script;filename=named-{main}'"));
+    assert_eq!(json!([exited["exitCode"], exited["stderr"]]), json!([42, ""]), "{exited:#}");
+
     check_privacy(service, scripts);
 }
 
