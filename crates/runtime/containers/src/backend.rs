@@ -24,6 +24,7 @@ use coracle_wasi::run::RunSpec;
 use coracle_wasi::usage::Usage;
 use futures::future::BoxFuture;
 use serde::{Deserialize, Serialize};
+use tokio_util::sync::CancellationToken;
 
 use crate::databases::DatabaseJob;
 use crate::error::ContainerError;
@@ -114,6 +115,8 @@ pub struct RunDescriptors {
     pub channel: OwnedFd,
     /// The launch's log file, if it has one.
     pub log: Option<File>,
+    /// Canceled when the guest's end of the channel has been closed, so that the run holds nothing anymore.
+    pub released: CancellationToken,
 }
 
 /// A container that has started.

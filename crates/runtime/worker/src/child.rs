@@ -128,7 +128,7 @@ async fn serve_container(
     };
     let log = has_log.then(|| last_descriptor(&mut descriptors)).transpose()?.map(File::from);
     let run = is_run.then(|| last_descriptor(&mut descriptors)).transpose()?;
-    let run = run.map(|channel| RunDescriptors { channel, log });
+    let run = run.map(|channel| RunDescriptors { channel, log, released: Default::default() });
     let signals = Signals::default();
     let options = StartOptions { limits, signals: signals.clone(), telemetry, run };
     // A run opens neither a log nor a port.

@@ -119,7 +119,7 @@ impl CreatedContainer for Created {
         let Self { container, network, grants, upper_dir, dropped } = *self;
         let container = Arc::new(container);
         let signals = options.signals.clone();
-        let is_run = options.run.is_some();
+        let released = options.run.as_ref().map(|run| run.released.clone());
         Box::pin(async move {
             let relay = container.start(options).await?;
             let running = Arc::clone(&container);
@@ -132,10 +132,13 @@ impl CreatedContainer for Created {
                 let worker_exited = container.process.exited.clone();
                 tokio::spawn(async move {
                     // A run sends its output files after it has exited.
-                    if is_run {
+                    if released.is_some() {
                         dropped.cancelled().await;
                     }
-                    worker_exited.run_until_cancelled(sleep(CLEANUP_TIMEOUT)).await;
+                    let released = released.filter(|_| relay.is_none()).unwrap_or_default();
+                    released
+                        .run_until_cancelled(worker_exited.run_until_cancelled(sleep(CLEANUP_TIMEOUT)))
+                        .await;
                     drop((grants, relay));
                     // Usually the worker has done this. It is tried again when the container is removed.
                     remove_layer(upper_dir);

@@ -61,9 +61,15 @@ struct Executor {
 /// An attempt whose container has started.
 struct Launched {
     started: Started,
-    channel: Channel,
+    connection: Connection,
     /// The total size of its input files.
     input_bytes: u64,
+}
+
+/// The node's side of [`RunDescriptors`].
+struct Connection {
+    channel: Channel,
+    released: CancellationToken,
 }
 
 impl NodeRuntime {
@@ -111,15 +117,15 @@ impl Executor {
         while let Some(request) = runner.next_request(seconds(linger_seconds)).await {
             let Request { attempt, header, input } = request;
             let id = new_id();
-            let (last, channel) = tokio::select! {
+            let (last, connection) = tokio::select! {
                 biased;
-                never = attempt.supervise::<(Kind, Option<Channel>)>(&runner.signals, header.is_unrecorded) => never,
+                never = attempt.supervise::<(Kind, Option<Connection>)>(&runner.signals, header.is_unrecorded) => never,
                 outcome = Box::pin(self.execute(&id, &attempt, &header, input)) => outcome,
             };
             linger_seconds = header.linger_seconds;
             runner.finish(&attempt, last, linger_seconds == 0);
 
-            let is_released = self.wait_for_release(channel).await;
+            let is_released = self.wait_for_release(connection).await;
             remove_layer(self.node.records.files_dir(&id));
             if !is_released {
                 tracing::warn!(container = %self.container.id, "timed out waiting for a run to release its resources");
@@ -132,18 +138,19 @@ impl Executor {
         (exit, Some(usage))
     }
 
-    /// Returns the attempt's last event, and its channel if its container has started.
+    /// Returns the attempt's last event, and its connection if its container has started.
     async fn execute(
         &mut self,
         id: &str,
         attempt: &Attempt,
         header: &Header,
         input: Input,
-    ) -> (Kind, Option<Channel>) {
+    ) -> (Kind, Option<Connection>) {
         match self.launch(id, attempt, header).await {
-            Ok(Launched { started, mut channel, input_bytes }) => {
-                let last = self.wait_for_result(attempt, started, &mut channel, input, input_bytes).await;
-                (last, Some(channel))
+            Ok(Launched { started, mut connection, input_bytes }) => {
+                let last =
+                    self.wait_for_result(attempt, started, &mut connection.channel, input, input_bytes).await;
+                (last, Some(connection))
             }
             Err(exit) => (Kind::Exit(plan::report(exit, attempt.stop(), false)), None),
         }
@@ -158,8 +165,8 @@ impl Executor {
         };
 
         // This is not interrupted, since the program may already be running.
-        let (started, channel) = self.start(created, attempt, header).await.map_err(failure)?;
-        Ok(Launched { started, channel, input_bytes })
+        let (started, connection) = self.start(created, attempt, header).await.map_err(failure)?;
+        Ok(Launched { started, connection, input_bytes })
     }
 
     async fn create(&mut self, id: &str, header: &Header) -> Result<Box<dyn CreatedContainer>, Exit> {
@@ -254,12 +261,13 @@ impl Executor {
         created: Box<dyn CreatedContainer>,
         attempt: &Attempt,
         header: &Header,
-    ) -> Result<(Started, Channel), NodeError> {
+    ) -> Result<(Started, Connection), NodeError> {
         let _starting = self.runner.starting.lock().await;
         let (channel, far) = Channel::pair().map_err(|error| {
             NodeError::WrongState(format!("failed to create the channel of the run: {error}"))
         })?;
-        let mut run = RunDescriptors { channel: far, log: None };
+        let released = CancellationToken::new();
+        let mut run = RunDescriptors { channel: far, log: None, released: released.clone() };
         let mut telemetry = self.telemetry.clone();
         if is_logged(header) {
             run.log = self.runner.open_log()?;
@@ -272,7 +280,7 @@ impl Executor {
         let started = created.start(options).await?;
         self.runner
             .set_current(Arc::clone(&started.container), is_attached(header).then_some(attempt.sequence));
-        Ok((started, channel))
+        Ok((started, Connection { channel, released }))
     }
 
     /// Waits for the exit and for all output, and returns the last event.
@@ -345,13 +353,15 @@ impl Executor {
 
     /// Waits until the other side has closed a finished run's channel, unless the runner is stopped. Returns `false` if
     /// that takes too long.
-    async fn wait_for_release(&self, channel: Option<Channel>) -> bool {
-        let Some(mut channel) = channel else { return true };
+    async fn wait_for_release(&self, connection: Option<Connection>) -> bool {
+        let Some(Connection { mut channel, released }) = connection else { return true };
         let mut discarded = tokio::io::sink();
         tokio::select! {
             biased;
             () = stopped(&self.runner.signals) => true,
-            closed = timeout(Duration::from_secs(RELEASE_SECONDS), tokio::io::copy(&mut channel, &mut discarded)) => closed.is_ok(),
+            closed = timeout(Duration::from_secs(RELEASE_SECONDS), tokio::io::copy(&mut channel, &mut discarded)) => {
+                closed.inspect(|_| released.cancel()).is_ok()
+            }
         }
     }
 }
