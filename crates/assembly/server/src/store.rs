@@ -18,7 +18,7 @@ use crate::progress::Progress;
 
 /// The size of the store's page cache, in bytes. The watch cache serves most reads, and the kernel caches the file.
 /// Written pages are cached too, so a larger cache would mostly fill with history that is never read.
-const PAGE_CACHE_BYTES: usize = 4 << 20;
+const PAGE_CACHE_BYTES: usize = 1 << 20;
 
 /// An open store.
 #[derive(Clone)]

@@ -33,6 +33,10 @@ use crate::{db::DatabaseSource, disk_health::DiskHealth, fault::Fault};
 /// Maximum bytes of durable entries in the cache.
 const CACHE_BYTES_MAX: usize = 8 * 1024 * 1024;
 
+/// The most entries before the committed one that the cache holds. Only a lagging follower reads them, and a small
+/// entry takes several times its size in memory.
+const CACHE_COMMITTED_MAX: u64 = 1024;
+
 /// The number of flushed entries that a member with peers retains, so that slightly lagging followers catch
 /// up without a snapshot.
 pub(crate) const LOG_ENTRIES_KEPT: u64 = 10_000;
@@ -101,11 +105,12 @@ impl State {
         self.cache.push_back(entry);
     }
 
-    /// Evicts durable entries while the cache is over its limit.
+    /// Evicts durable entries while the cache is over a limit.
     fn trim(&mut self, durable: u64) {
-        while self.cache_bytes > CACHE_BYTES_MAX
-            && let Some(front) = self.cache.front()
+        let needed_from = self.committed.map_or(0, |id| id.index.saturating_sub(CACHE_COMMITTED_MAX));
+        while let Some(front) = self.cache.front()
             && front.log_id.index < durable
+            && (self.cache_bytes > CACHE_BYTES_MAX || front.log_id.index < needed_from)
         {
             self.pop_front();
         }
