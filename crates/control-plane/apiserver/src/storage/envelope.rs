@@ -71,19 +71,19 @@ impl Stored {
     /// [`EnvelopeError::Key`] if the value is too long to encrypt, or [`EnvelopeError::NoKey`].
     pub(crate) fn encode(&self, keys: Option<&Keyring>, storage_key: &[u8]) -> Result<Bytes, EnvelopeError> {
         let writer = keys.map_or(Ok(None), Keyring::write_key)?;
-        let mut out = BytesMut::with_capacity(HEADER_BYTES + self.json.len());
-        out.put_u8(FORMAT_JSON);
-        out.put_u32(self.schema_version);
-        out.put_u32(writer.as_ref().map_or(0, WriteKey::id));
-        out.put_u32(u32::try_from(self.splice_at).unwrap_or(u32::MAX));
-        match writer {
-            None => out.put_slice(&self.json),
+        let mut header = BytesMut::with_capacity(HEADER_BYTES);
+        header.put_u8(FORMAT_JSON);
+        header.put_u32(self.schema_version);
+        header.put_u32(writer.as_ref().map_or(0, WriteKey::id));
+        header.put_u32(u32::try_from(self.splice_at).unwrap_or(u32::MAX));
+        let body = match writer {
+            None => self.json.clone(),
             Some(writer) => {
-                let sealed = writer.seal(&self.json, &out, storage_key);
-                out.put_slice(&sealed.ok_or(EnvelopeError::Key(writer.id()))?);
+                writer.seal(&self.json, &header, storage_key).ok_or(EnvelopeError::Key(writer.id()))?
             }
-        }
-        Ok(out.freeze())
+        };
+        // The store retains the value, so it has no spare capacity.
+        Ok([&header[..], &body[..]].concat().into())
     }
 
     /// The ID of the key that a stored value is encrypted with; 0 for none.

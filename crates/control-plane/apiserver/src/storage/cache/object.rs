@@ -152,8 +152,8 @@ impl Object {
 const METADATA_OPEN: &[u8] = b"\"metadata\":{";
 /// The frame terminator.
 const FRAME_SUFFIX: &[u8] = b"}\n";
-/// Rough size of the structures around an object's bytes.
-const OBJECT_OVERHEAD_BYTES: usize = 256;
+/// Rough size of the structures around an object's bytes, including its attributes and its event.
+const OBJECT_OVERHEAD_BYTES: usize = 600;
 
 /// Encodes a protobuf watch frame; `None` if the object has no protobuf encoding.
 pub(crate) fn protobuf_frame_of(event_type: EventType, body: &[u8]) -> Option<Bytes> {
