@@ -3,13 +3,16 @@
 //!
 //! This module verifies the token itself. The caller must check that its ServiceAccount and pod still exist.
 
+use std::collections::HashMap;
 use std::sync::Arc;
 
 use jsonwebtoken::jwk::{AlgorithmParameters, Jwk, JwkSet, PublicKeyUse};
 use jsonwebtoken::{Algorithm, DecodingKey, Header, Validation};
+use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
+use sha2::{Digest, Sha256};
 
 use crate::Error;
 use crate::jwt::{self, PrivateKey, PublicKey};
@@ -18,6 +21,8 @@ use crate::jwt::{self, PrivateKey, PublicKey};
 pub const TOKEN_BYTES_MAX: usize = 16 * 1024;
 /// Allowed clock skew when checking `exp` and `nbf`.
 const LEEWAY_S: i64 = 10;
+/// The most tokens whose signature a verifier remembers.
+const SIGNED_MAX: usize = 256;
 
 /// The issuer of legacy, Secret-based tokens.
 pub const LEGACY_ISSUER: &str = "kubernetes/serviceaccount";
@@ -201,6 +206,8 @@ impl Signer {
 pub struct Verifier {
     keys: Arc<[PublicKey]>,
     issuer: String,
+    /// The claims of recent tokens with a valid signature, by their SHA-256. Checking one costs as much as a request.
+    signed: Arc<Mutex<HashMap<[u8; 32], Claims>>>,
 }
 
 impl std::fmt::Debug for Verifier {
@@ -217,7 +224,7 @@ impl Verifier {
     /// When a text holds no key that can sign tokens.
     pub fn new<'a>(keys_pem: impl IntoIterator<Item = &'a str>, issuer: &str) -> Result<Self, Error> {
         let keys = keys_pem.into_iter().map(PublicKey::all_from_pem).collect::<Result<Vec<_>, _>>()?;
-        Ok(Self { keys: keys.concat().into(), issuer: issuer.to_owned() })
+        Ok(Self { keys: keys.concat().into(), issuer: issuer.to_owned(), signed: Arc::default() })
     }
 
     /// Whether the key with this [ID](Signer::key_id) is trusted.
@@ -247,7 +254,7 @@ impl Verifier {
     /// # Errors
     /// [`Error::Token`] with a reason that is safe to show to the caller.
     pub fn verify(&self, token: &str, audiences: &[&str], now_s: i64) -> Result<Claims, Error> {
-        let claims: Claims = self.decode(token, &self.issuer)?;
+        let claims = self.signed_claims(token)?;
         check_times(claims.exp, claims.nbf, now_s)?;
         if !claims.aud.iter().any(|a| audiences.contains(&a.as_str())) {
             return Err(Error::Token("token audiences do not include this server".into()));
@@ -267,6 +274,20 @@ impl Verifier {
         {
             return Err(Error::Token("the subject does not match the service account claims".into()));
         }
+        Ok(claims)
+    }
+
+    fn signed_claims(&self, token: &str) -> Result<Claims, Error> {
+        let digest = Sha256::digest(token).into();
+        if let Some(claims) = self.signed.lock().get::<[u8; 32]>(&digest) {
+            return Ok(claims.clone());
+        }
+        let claims: Claims = self.decode(token, &self.issuer)?;
+        let mut signed = self.signed.lock();
+        if signed.len() >= SIGNED_MAX {
+            signed.clear();
+        }
+        signed.insert(digest, claims.clone());
         Ok(claims)
     }
 
@@ -413,6 +434,18 @@ mod tests {
         let (token, claims) = signer.issue(spec(), NOW).unwrap();
         assert_eq!(verifier.verify(&token, &["api"], NOW + 599).unwrap(), claims);
         assert_eq!(claims.sub, "system:serviceaccount:default:builder");
+    }
+
+    #[test]
+    fn remembers_only_the_signatures_of_a_few_tokens() {
+        let (signer, verifier) = pair();
+        for id in 0..=SIGNED_MAX {
+            let (token, _) = signer.issue(TokenSpec { id: id.to_string(), ..spec() }, NOW).unwrap();
+            assert_eq!(verifier.verify(&token, &["api"], NOW).unwrap().jti, id.to_string());
+            assert!(verifier.verify(&token, &["api"], NOW + 3600).is_err());
+            assert!(verifier.verify(&token, &["other"], NOW).is_err());
+        }
+        assert_eq!(verifier.signed.lock().len(), 1);
     }
 
     #[test]
