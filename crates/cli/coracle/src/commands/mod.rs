@@ -320,7 +320,7 @@ fn block_on_boxed(task: LocalBoxFuture<'_, Result<()>>) -> Result<()> {
         .enable_all()
         .build()
         .context("failed to start the async runtime")?;
-    runtime.spawn(heap::purge_after_startup(BUILD_VARIANT == BuildVariant::AgentOnly));
+    runtime.spawn(heap::purge_periodically());
     let outcome = runtime.block_on(task);
     // Not `shutdown_background`, which detaches threads as they exit: `pthread_detach` may then read a stack
     // that is already unmapped (glibc bug 19951).

@@ -14,8 +14,8 @@ const BLOCK_ALIGN: usize = align_of::<usize>();
 
 /// Successive delays before the heap is purged. There are two because a node's first work follows its startup.
 const PURGE_DELAYS: [Duration; 2] = [Duration::from_secs(2), Duration::from_secs(8)];
-/// How often the agent-only build purges the heap after that.
-const DEVICE_PURGE_PERIOD: Duration = Duration::from_secs(30);
+/// How often the heap is purged after that.
+const PURGE_PERIOD: Duration = Duration::from_secs(30);
 
 #[global_allocator]
 static ALLOCATOR: Allocator = Allocator;
@@ -62,11 +62,10 @@ unsafe impl GlobalAlloc for Allocator {
     }
 }
 
-/// Releases the heap memory that only startup needed. mimalloc would wait for a later large allocation, which an idle
-/// process never makes. With `is_device`, this repeats periodically and never returns.
-pub async fn purge_after_startup(is_device: bool) {
-    let mut delays = PURGE_DELAYS.into_iter();
-    while let Some(delay) = delays.next().or(is_device.then_some(DEVICE_PURGE_PERIOD)) {
+/// Releases the heap memory that only startup or a burst of work needed. mimalloc would wait for a later large
+/// allocation, which an idle process never makes. Never returns.
+pub async fn purge_periodically() {
+    for delay in PURGE_DELAYS.into_iter().chain(std::iter::repeat(PURGE_PERIOD)) {
         tokio::time::sleep(delay).await;
         purge();
     }
