@@ -135,10 +135,14 @@ impl CreatedContainer for Created {
                     if released.is_some() {
                         dropped.cancelled().await;
                     }
-                    let released = released.filter(|_| relay.is_none()).unwrap_or_default();
-                    released
-                        .run_until_cancelled(worker_exited.run_until_cancelled(sleep(CLEANUP_TIMEOUT)))
-                        .await;
+                    let cleanup = worker_exited.run_until_cancelled(sleep(CLEANUP_TIMEOUT));
+                    if let Some(released) = released
+                        && relay.is_none()
+                    {
+                        released.run_until_cancelled(cleanup).await;
+                    } else {
+                        cleanup.await;
+                    }
                     drop((grants, relay));
                     // Usually the worker has done this. It is tried again when the container is removed.
                     remove_layer(upper_dir);

@@ -360,7 +360,10 @@ impl Executor {
             biased;
             () = stopped(&self.runner.signals) => true,
             closed = timeout(Duration::from_secs(RELEASE_SECONDS), tokio::io::copy(&mut channel, &mut discarded)) => {
-                closed.inspect(|_| released.cancel()).is_ok()
+                if closed.is_ok() {
+                    released.cancel();
+                }
+                closed.is_ok()
             }
         }
     }
